@@ -74,6 +74,7 @@ impl LaneHost for FixedHost {
             features.set(peer, Feature::StreamReads, !self.older.contains(peer));
             features.set(peer, Feature::Writers, !self.older.contains(peer));
             features.set(peer, Feature::Charters, !self.older.contains(peer));
+            features.set(peer, Feature::SpentReserves, !self.older.contains(peer));
         }
         features
     }

@@ -1,6 +1,7 @@
-//! A leader's view of its followers, for reports on the health of a shard.
+//! A leader's view of the health of its followers.
 
-use super::{Fitness, Raft, RoleState};
+use super::progress::Progress;
+use super::{Fitness, Raft, RoleState, quorum};
 use crate::types::{Index, NodeId};
 
 impl Raft {
@@ -11,6 +12,15 @@ impl Raft {
             _ => &[],
         };
         followers.iter().map(|follower| (follower.id, follower.matched(), follower.fitness))
+    }
+
+    /// As leader, returns whether the next commit may need a follower that has spent its log's reserve. A follower that
+    /// lacks committed entries does not replace it, because those entries may spend its own reserve.
+    pub(crate) fn needs_spent_follower(&self) -> bool {
+        let RoleState::Leader(leader) = &self.state else { return false };
+        let has_room = |follower: &Progress| !follower.has_spent_reserve && follower.matched() >= self.commit;
+        leader.followers.iter().any(|follower| follower.has_spent_reserve)
+            && !quorum::reached_by_quorum(&self.members, |node| leader.follower(node).is_none_or(has_room))
     }
 
     /// Returns how well this node could serve as leader: see [`Raft::set_fitness`].

@@ -102,6 +102,7 @@ pub struct Ack {
     matched: Index,
     round: u64,
     fitness: Fitness,
+    has_spent_reserve: bool,
 }
 
 impl Ack {
@@ -111,17 +112,26 @@ impl Ack {
     /// If `matched` is beyond `durable`.
     pub fn new(term: Term, matched: Index, durable: &Durable<EntryId>, round: u64) -> Ack {
         assert!(matched <= durable.get().index, "acknowledging {matched}, durable {}", durable.get());
-        Ack { term, matched, round, fitness: Fitness::Fit }
+        Ack { term, matched, round, fitness: Fitness::Fit, has_spent_reserve: false }
     }
 
     /// Creates the acknowledgement that a peer sent.
     pub(crate) fn received(term: Term, matched: Index, round: u64) -> Ack {
-        Ack { term, matched, round, fitness: Fitness::Fit }
+        Ack { term, matched, round, fitness: Fitness::Fit, has_spent_reserve: false }
     }
 
     /// Adds how well the sender could lead.
     pub(crate) fn with_fitness(self, fitness: Fitness) -> Ack {
         Ack { fitness, ..self }
+    }
+
+    /// Adds that the sender's log has room only for entries that free it. That impairs the sender.
+    pub(crate) fn with_spent_reserve(self) -> Ack {
+        Ack { fitness: Fitness::Impaired, has_spent_reserve: true, ..self }
+    }
+
+    pub(crate) fn has_spent_reserve(&self) -> bool {
+        self.has_spent_reserve
     }
 
     /// Returns the sender's term.

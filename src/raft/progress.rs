@@ -62,6 +62,8 @@ pub(super) struct Progress {
     pub(super) rejections: u8,
     /// The follower's last report; impaired until the first one.
     pub(super) fitness: Fitness,
+    /// Whether the follower has last reported that its log has room only for entries that free it.
+    pub(super) has_spent_reserve: bool,
     pub(super) heard_at: Time,
     pub(super) round_echoed: u64,
     pub(super) round_sent: u64,
@@ -88,6 +90,7 @@ impl Progress {
             window_appends: INITIAL_WINDOW,
             rejections: 0,
             fitness: Fitness::Impaired,
+            has_spent_reserve: false,
             heard_at: now,
             round_echoed: 0,
             round_sent: 0,

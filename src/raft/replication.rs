@@ -193,6 +193,7 @@ impl Raft {
         }
         follower.heard_at = now;
         follower.fitness = ack.fitness();
+        follower.has_spent_reserve = ack.has_spent_reserve();
         follower.round_echoed = follower.round_echoed.max(ack.round());
         if follower.record_ack(ack.matched()) {
             self.advance_commit(now);

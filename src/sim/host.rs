@@ -44,6 +44,7 @@ impl LaneHost for SimHost {
             features.set(peer, Feature::StreamReads, are_current);
             features.set(peer, Feature::EngineProgress, are_current);
             features.set(peer, Feature::Charters, are_current);
+            features.set(peer, Feature::SpentReserves, are_current);
             features.set(peer, Feature::Writers, !env.plan.lacks_writers(node_index(peer)));
         }
         features

@@ -38,10 +38,12 @@ pub enum Feature {
     Charters,
     /// The node holds no way back open.
     LeavesEarlier,
+    /// Acknowledgements that report a spent reserve of the log.
+    SpentReserves,
 }
 
 impl Feature {
-    const ALL: [Feature; 15] = [
+    const ALL: [Feature; 16] = [
         Feature::Releases,
         Feature::Incarnations,
         Feature::Founding,
@@ -57,6 +59,7 @@ impl Feature {
         Feature::EngineProgress,
         Feature::Charters,
         Feature::LeavesEarlier,
+        Feature::SpentReserves,
     ];
 
     /// Returns whether the sender of a greeting has this feature.
@@ -73,6 +76,7 @@ impl Feature {
             Feature::CheckedSketches => versions.wire_max >= super::repair::CHECKED_SKETCHES_SINCE,
             Feature::StreamReads | Feature::EngineProgress => versions.wire_max >= super::engine::ADVICE_SINCE,
             Feature::Charters => versions.wire_max >= super::charter::CHARTERS_SINCE,
+            Feature::SpentReserves => versions.wire_max >= super::peer::SPENT_RESERVES_SINCE,
             Feature::LeavesEarlier => greeting.origin.held_format == 0,
             Feature::AllowsJournal2 => !(1..REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),
             Feature::AllowsWriters => !(1..=REWRITTEN_LOG_VERSION).contains(&greeting.origin.held_format),

@@ -4,7 +4,7 @@
 //! row  0 kind          u8   1 pre-vote, 2 pre-vote reply, 3 request vote, 4 vote granted, 5 vote rejected,
 //!                           6 append, 7 append accepted, 8 append rejected, 9 timeout now
 //!      1 flag          u8   2: granted; 3: transfer; 6: the log begins here; 7: the sender's fitness to lead (0 fit,
-//!                           1 impaired, 2 stalled); else 0
+//!                           1 impaired, 2 stalled; since wire version 7 also 3: impaired, with a spent reserve); else 0
 //!      2 reserved      u16  0
 //!      4 shard         u32
 //!      8 term          u64
@@ -57,6 +57,12 @@ const APPEND_ACCEPTED: u8 = 7;
 const APPEND_REJECTED: u8 = 8;
 const TIMEOUT_NOW: u8 = 9;
 
+/// The flag of a follower whose log has room only for entries that free it.
+const SPENT_RESERVE: u8 = 3;
+
+/// The first wire version with [`SPENT_RESERVE`].
+pub(crate) const SPENT_RESERVES_SINCE: u8 = 7;
+
 /// Encodes `message` for `shard` as a table row. `body_bytes` of records follow in the body.
 ///
 /// # Panics
@@ -98,7 +104,7 @@ fn encode_row(shard: ShardId, message: &Message, body_bytes: u32) -> MessageRow 
         },
         Message::AppendAccepted(ack) => MessageRow {
             kind: APPEND_ACCEPTED,
-            flag: ack.fitness() as u8,
+            flag: if ack.has_spent_reserve() { SPENT_RESERVE } else { ack.fitness() as u8 },
             index: ack.matched().0,
             round: ack.round(),
             ..row
@@ -221,13 +227,14 @@ fn decode_message(row: &MessageRow) -> Result<Message, DecodeError> {
             Message::Append { term, previous, is_beginning, entries_term, count, commit, round, released }
         }
         APPEND_ACCEPTED => {
-            let fitness = match row.flag {
-                0 => Fitness::Fit,
-                1 => Fitness::Impaired,
-                2 => Fitness::Stalled,
+            let ack = Ack::received(term, index, row.round);
+            Message::AppendAccepted(match row.flag {
+                0 => ack,
+                1 => ack.with_fitness(Fitness::Impaired),
+                2 => ack.with_fitness(Fitness::Stalled),
+                SPENT_RESERVE => ack.with_spent_reserve(),
                 _ => return Err(DecodeError::Field("flag")),
-            };
-            Message::AppendAccepted(Ack::received(term, index, row.round).with_fitness(fitness))
+            })
         }
         APPEND_REJECTED => {
             let hint = EntryId { term: entry_term, index: Index(frame::check_position("hint", row.entries_term)?) };

@@ -45,6 +45,7 @@ fn messages() -> Vec<(ShardId, Message, Vec<u8>)> {
         (append(id(5, 4), 4, 2), 136),
         (append(EntryId::default(), 1, 1), 64),
         (Message::AppendAccepted(Ack::received(term, Index(8), 3)), 0),
+        (Message::AppendAccepted(Ack::received(term, Index(8), 3).with_spent_reserve()), 0),
         (Message::AppendRejected { term, rejected: Index(8), hint: id(2, 1), round: 6 }, 0),
         (Message::TimeoutNow { term }, 0),
     ];

@@ -203,3 +203,18 @@ fn full_log_stops_only_producers_until_a_client_makes_room() {
     delete_topic(&cluster, "deleted");
     produce(&cluster, "orders", 16..LAP);
 }
+
+/// Logs of equal length differ in the same way if only the leader's log has found room for a rewrite.
+#[test]
+fn leader_with_room_leaves_full_followers_the_room_to_delete_a_topic() {
+    let mut cluster = create(&ClusterOptions { capacity_mib: 32, ..shape(3) });
+    cluster.reconfigure(NodeId(1), |config| config.log.capacity_mib = Some(96)).unwrap();
+    restart(&mut cluster);
+    let mut client = plimsoll::Client::connect(cluster.client_options()).unwrap();
+    for shard in (2..8).map(ShardId) {
+        wait_for(&cluster, "node 1 leads", || client.transfer(shard, NodeId(1), CROWDED_PATIENCE).ok());
+    }
+    fill_log(&cluster, "deleted");
+    delete_topic(&cluster, "deleted");
+    produce(&cluster, "orders", 0..LAP);
+}

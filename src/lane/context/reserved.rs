@@ -1,14 +1,17 @@
 //! Shards that are reserved for the node's gateway, which stores the records of Kafka clients in them.
 //!
-//! The gateway keeps its whole state in these shards, as snapshots and later records. Three rules protect that state:
+//! The gateway keeps its whole state in these shards, as snapshots and later records. Four rules protect that state:
 //! - Only the gateway submits to them and releases their entries.
 //! - The log drops their entries only after a release, whatever it does with those of other shards.
 //! - The lane requests a new snapshot before an old one keeps the log from overwriting a segment. A log that is full
 //!   for other records still accepts that snapshot, and changes of the catalog.
+//! - Only a commit deletes a topic, so a majority must keep room for a snapshot. Followers report when they have little
+//!   else, and a leader that needs them accepts only snapshots.
 
 use super::Context;
 use crate::lane::Platform;
-use crate::types::{Purpose, ShardId};
+use crate::types::{NodeId, Purpose, ShardId};
+use crate::wire::features::Feature;
 
 impl<P: Platform> Context<P> {
     pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
@@ -18,6 +21,14 @@ impl<P: Platform> Context<P> {
     /// Whether the shard holds the gateway's catalog. Operators change that to free a full log.
     pub(crate) fn is_catalog(&self, shard: ShardId) -> bool {
         self.is_reserved(shard) && shard.0 + 1 == self.reserved.end
+    }
+
+    /// Whether this follower tells the shard's leader that its log has room only for snapshots.
+    #[cold]
+    pub(crate) fn reports_spent_reserve(&self, shard: ShardId, leader: NodeId) -> bool {
+        self.is_reserved(shard)
+            && self.log.has_spent_reserve()
+            && self.peers_with(Feature::SpentReserves).contains(leader)
     }
 
     /// Whether the shard is a stream of an engine, or may become one.

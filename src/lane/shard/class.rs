@@ -52,6 +52,9 @@ impl Shard {
         if cx.admission.misses_machine && class == RecordClass::Record && cx.log.exceeds_share(self.id) {
             return Some(Outcome::Busy(BusyReason::Room));
         }
+        if cx.is_reserved(self.id) && class != RecordClass::Snapshot && self.raft.needs_spent_follower() {
+            return Some(Outcome::LogFull);
+        }
         if !matches!(class, RecordClass::StatePart { .. }) {
             return None;
         }

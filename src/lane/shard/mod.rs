@@ -53,7 +53,7 @@ use crate::log::bundle::BUNDLE_SESSION;
 use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard, record};
 use crate::raft::succession::HandoverReason;
-use crate::raft::{AppendPlan, BlockedWatch, Input, Message, ProposeError, Raft, Role, RoleChange};
+use crate::raft::{AppendPlan, BlockedWatch, Fitness, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
 };
@@ -387,10 +387,18 @@ impl Shard {
     fn send_messages<P: Platform>(&mut self, cx: &mut Context<P>, spans: &[AppendSpan]) {
         cx.timers.set(self.position, self.raft.next_wake());
         let (term, requested) = self.requested_release;
+        let is_spent = self.raft.fitness() == Fitness::Impaired
+            && self.raft.leader().is_some_and(|leader| cx.reports_spent_reserve(self.id, leader));
         for (to, mut message) in cx.effects.messages.drain(..) {
             if let Message::Append { count: 0, released, .. } = &mut message {
                 let requested = if term == self.raft.term() { requested } else { Index::ZERO };
                 *released = cx.log.released(self.id).max(requested);
+            }
+            if is_spent
+                && let Message::AppendAccepted(ack) = &mut message
+                && ack.fitness() == Fitness::Impaired
+            {
+                *ack = ack.with_spent_reserve();
             }
             if !cx.log.has_writers() || self.writer.admits(&cx.connected_peers.features, to, &mut message) {
                 cx.outbox.push(to, self.id, message, spans, &cx.log);

@@ -1,9 +1,12 @@
-//! The first rewrite waits for all members.
+//! The first rewrite waits for all members, and the gateway leaves its followers room.
 
 use super::peers::{THREE, TWO};
+use super::trio::{HEARTBEAT, TIMEOUT, Trio};
 use super::*;
 use crate::lane::health::space::all_members_read_rewrites;
-use crate::types::NodeSet;
+use crate::raft::Message;
+use crate::types::{Access, NodeSet};
+use crate::wire::client::SNAPSHOT_SERIAL;
 
 #[test]
 fn log_of_an_earlier_process_waits_for_every_member_and_a_new_log_only_for_older_ones() {
@@ -29,4 +32,76 @@ fn log_of_an_earlier_process_waits_for_every_member_and_a_new_log_only_for_older
             assert_eq!(all_members_read_rewrites(shards, cx), expected, "{readers} read them, {older} not");
         }
     }
+}
+
+/// Returns lanes with a partition and a catalog. The logs of the `short` followers have four segments.
+fn gateway_trio(short: &[usize], older: NodeSet) -> Trio {
+    let mut trio = Trio::open(2, |_, host| {
+        host.older = older;
+        log::ClosingMark::default()
+    });
+    for (node, lane) in trio.lanes.iter_mut().enumerate() {
+        if short.contains(&node) {
+            let options = log::LogOptions { node: lane.context.options.node, ..log_options(2, 4) };
+            lane.context.log = Log::open(MemDisk::new(512, SEGMENT_BYTES), BufferPool::new(4), options).unwrap().0;
+        }
+        lane.reserve_shards(0..2);
+    }
+    let mut trio = trio.led_by_first();
+    trio.lanes[0].context.clients.restrict(ALICE, Access::Gateway);
+    trio
+}
+
+/// Submits a record of the gateway. Returns its outcome, if it has one within ten election timeouts.
+fn outcome_of(trio: &mut Trio, shard: ShardId, serial: u64) -> Option<Outcome> {
+    let payload = vec![7; 400_000];
+    trio.request(&Request::Submit(SubmitRequest { shard, serial, ..submit(1, &payload) }), &payload);
+    (0..10 * TIMEOUT.as_millis()).find_map(|_| {
+        trio.turn();
+        match crate::wire::client::decode_replies(&trio.take_replies().pop()?).unwrap().next()? {
+            Reply::Outcome { outcome, .. } => Some(outcome),
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+fn commits(trio: &mut Trio, shard: ShardId, serial: u64) -> bool {
+    matches!(outcome_of(trio, shard, serial), Some(Outcome::Committed { .. }))
+}
+
+#[test]
+fn gateway_leaves_a_majority_the_room_for_a_snapshot() {
+    for shard in [ShardId(0), ShardId(1)] {
+        let mut trio = gateway_trio(&[1, 2], NodeSet::default());
+        while commits(&mut trio, shard, 0) {}
+        assert_eq!(outcome_of(&mut trio, shard, 0), Some(Outcome::LogFull));
+        assert!(commits(&mut trio, shard, SNAPSHOT_SERIAL));
+        let through = trio.lanes[0].status(shard).unwrap().commit.previous();
+        trio.request(&Request::Release { request: 2, shard, through }, &[]);
+        trio.run_for(4 * HEARTBEAT);
+        trio.take_replies();
+        assert!(commits(&mut trio, shard, 0));
+    }
+}
+
+#[test]
+fn one_full_follower_stops_the_gateway_only_while_the_other_is_silent() {
+    for is_silent in [false, true] {
+        let mut trio = gateway_trio(&[1], NodeSet::default());
+        if is_silent {
+            trio.isolate(2);
+        }
+        let is_stopped = (0..100).any(|_| !commits(&mut trio, ShardId(1), 0));
+        assert_eq!(is_stopped, is_silent);
+        assert!(commits(&mut trio, ShardId(1), SNAPSHOT_SERIAL));
+    }
+}
+
+#[test]
+fn leader_of_an_earlier_release_gets_no_report_of_a_spent_reserve() {
+    let mut trio = gateway_trio(&[1, 2], NodeSet::from_iter([NodeId(1)]));
+    while commits(&mut trio, ShardId(1), 0) {}
+    let mut messages = trio.arrivals.iter().flat_map(|arrival| &arrival.messages);
+    assert!(!messages.any(|(_, message)| matches!(message, Message::AppendAccepted(ack) if ack.has_spent_reserve())));
+    assert!(trio.lanes[1].context.log.has_spent_reserve());
 }

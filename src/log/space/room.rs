@@ -167,6 +167,12 @@ impl LogFill {
         }
     }
 
+    /// Returns whether a follower should get only entries that free its log. Its leader may still have room, because
+    /// rewrites free a log only as long as the copies of a whole segment fit.
+    pub(in crate::log) fn has_spent_reserve(&self) -> bool {
+        !self.is_rewriting && !self.leaves(0, CATALOG_EIGHTHS)
+    }
+
     #[inline(never)]
     fn fits(&self, class: RecordClass, bytes: u64, facts: &impl RoomFacts) -> bool {
         let shard = facts.shard();

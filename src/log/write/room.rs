@@ -111,6 +111,11 @@ impl<D: Disk> Log<D> {
         self.admit(None, RecordClass::Record, longest_bytes) == Err(NoRoom::Full)
     }
 
+    /// Returns whether a follower with this log should get only entries that free it.
+    pub(crate) fn has_spent_reserve(&self) -> bool {
+        LogView(self, None).fill().has_spent_reserve()
+    }
+
     /// Returns the length of the open batch. It may be as long as the followers' whole part.
     pub(super) fn open_bytes(&self) -> u64 {
         self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes) as u64
