@@ -2,7 +2,7 @@
 
 use super::progress::Progress;
 use super::{Fitness, Raft, RoleState, quorum};
-use crate::types::{Index, NodeId};
+use crate::types::{Index, NodeId, Time};
 
 impl Raft {
     /// As leader, returns each follower, the last index known to be durable there, and its reported fitness.
@@ -14,11 +14,13 @@ impl Raft {
         followers.iter().map(|follower| (follower.id, follower.matched(), follower.fitness))
     }
 
-    /// As leader, returns whether the next commit may need a follower that has spent its log's reserve. A follower that
-    /// lacks committed entries does not replace it, because those entries may spend its own reserve.
-    pub(crate) fn needs_spent_follower(&self) -> bool {
+    /// As leader, returns whether the next commit may need a follower that has spent its log's reserve. Another
+    /// impaired follower replaces it only with all committed entries, because missing ones may spend its own reserve.
+    pub(crate) fn needs_spent_follower(&self, now: Time) -> bool {
         let RoleState::Leader(leader) = &self.state else { return false };
-        let has_room = |follower: &Progress| !follower.has_spent_reserve && follower.matched() >= self.commit;
+        let has_room = |follower: &Progress| {
+            self.is_fit_follower(follower.id, now) || !follower.has_spent_reserve && follower.matched() >= self.commit
+        };
         leader.followers.iter().any(|follower| follower.has_spent_reserve)
             && !quorum::reached_by_quorum(&self.members, |node| leader.follower(node).is_none_or(has_room))
     }

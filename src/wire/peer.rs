@@ -4,7 +4,7 @@
 //! row  0 kind          u8   1 pre-vote, 2 pre-vote reply, 3 request vote, 4 vote granted, 5 vote rejected,
 //!                           6 append, 7 append accepted, 8 append rejected, 9 timeout now
 //!      1 flag          u8   2: granted; 3: transfer; 6: the log begins here; 7: the sender's fitness to lead (0 fit,
-//!                           1 impaired, 2 stalled; since wire version 7 also 3: impaired, with a spent reserve); else 0
+//!                           1 impaired, 2 stalled; from wire version 7 on, 3 reserve spent); else 0
 //!      2 reserved      u16  0
 //!      4 shard         u32
 //!      8 term          u64

@@ -52,7 +52,7 @@ impl Shard {
         if cx.admission.misses_machine && class == RecordClass::Record && cx.log.exceeds_share(self.id) {
             return Some(Outcome::Busy(BusyReason::Room));
         }
-        if cx.is_reserved(self.id) && class != RecordClass::Snapshot && self.raft.needs_spent_follower() {
+        if cx.is_reserved(self.id) && class != RecordClass::Snapshot && self.raft.needs_spent_follower(cx.now) {
             return Some(Outcome::LogFull);
         }
         if !matches!(class, RecordClass::StatePart { .. }) {

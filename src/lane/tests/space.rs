@@ -86,15 +86,18 @@ fn gateway_leaves_a_majority_the_room_for_a_snapshot() {
 
 #[test]
 fn one_full_follower_stops_the_gateway_only_while_the_other_is_silent() {
-    for is_silent in [false, true] {
-        let mut trio = gateway_trio(&[1], NodeSet::default());
-        if is_silent {
-            trio.isolate(2);
-        }
-        let is_stopped = (0..100).any(|_| !commits(&mut trio, ShardId(1), 0));
-        assert_eq!(is_stopped, is_silent);
-        assert!(commits(&mut trio, ShardId(1), SNAPSHOT_SERIAL));
+    let (mut trio, shard) = (gateway_trio(&[1], NodeSet::default()), ShardId(1));
+    while !trio.lanes[1].context.log.has_spent_reserve() {
+        assert!(commits(&mut trio, shard, 0));
     }
+    trio.isolate(2);
+    assert!((0..2).all(|_| commits(&mut trio, shard, 0)), "a late acknowledgement is no silence");
+    trio.run_for(2 * TIMEOUT);
+    assert_eq!(outcome_of(&mut trio, shard, 0), Some(Outcome::LogFull));
+    assert!(commits(&mut trio, shard, SNAPSHOT_SERIAL));
+    trio.cuts.clear();
+    trio.run_for(2 * TIMEOUT);
+    assert!((0..30).all(|_| commits(&mut trio, shard, 0)));
 }
 
 #[test]
