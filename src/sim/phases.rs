@@ -7,9 +7,10 @@ use super::plan::{Fault, SECOND};
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::lane::Lane;
+use crate::log::record::FLAG_CONTINUES;
 use crate::raft::Role;
-use crate::types::ShardId;
 use crate::types::random::Random;
+use crate::types::{Index, ShardId};
 use crate::watermark::table::StreamsSummary;
 use crate::wire::client::ShardStatus;
 
@@ -383,20 +384,29 @@ impl Simulator {
 
     fn audit(&mut self) {
         self.clients.mode = ClientMode::Silent;
-        self.read_back();
+        self.read_back(Index(1));
         // Entries of a newly elected leader may have come too late for the first reads.
-        if self.unread() > 0 {
-            self.read_back();
+        if !self.unread().is_empty() {
+            self.read_back(Index(1));
         }
-        let unread = self.unread();
+        // A log may begin inside a record. Readers skip that record's later parts, unless they read from 0.
+        let skipped = self.unread();
+        if !skipped.is_empty() {
+            self.read_back(Index::ZERO);
+        }
         let env = &mut *self.env.borrow_mut();
+        let is_later_part = |(shard, index): &(ShardId, Index)| {
+            let content = env.oracle.shards[shard.0 as usize].get(*index).and_then(|entry| entry.content);
+            content.is_some_and(|content| content.flags & FLAG_CONTINUES != 0)
+        };
+        let unread = skipped.iter().filter(|entry| !is_later_part(entry)).count();
         if unread > 0 {
             env.oracle.stall(format!("{unread} committed entries are on no replica"));
         }
     }
 
-    /// The number of committed entries that were found on no replica, although not all have dropped them.
-    fn unread(&self) -> usize {
+    /// The committed entries that were found on no replica, although not all have dropped them.
+    fn unread(&self) -> Vec<(ShardId, Index)> {
         let env = self.env.borrow();
         let oracle = &env.oracle;
         let dropped = |shard| {
@@ -405,11 +415,12 @@ impl Simulator {
             before.map(|before| before.index).min().unwrap_or_default()
         };
         let shards = (0..self.plan.shards).map(ShardId).zip(&oracle.shards);
-        let entries = shards.flat_map(|(shard, log)| log.between(dropped(shard), log.last_index()));
-        entries.filter(|(_, entry)| entry.content.is_none()).count()
+        let entries =
+            shards.flat_map(|(shard, log)| log.between(dropped(shard), log.last_index()).map(move |it| (shard, it)));
+        entries.filter(|(_, (_, entry))| entry.content.is_none()).map(|(shard, (id, _))| (shard, id.index)).collect()
     }
 
-    fn read_back(&mut self) {
+    fn read_back(&mut self, from: Index) {
         {
             let env = &mut *self.env.borrow_mut();
             if env.oracle.violation.is_some() {
@@ -420,7 +431,7 @@ impl Simulator {
             let nodes: Vec<usize> = (0..self.plan.nodes).filter(sound).collect();
             for node in nodes {
                 for shard in (0..self.plan.shards).map(ShardId) {
-                    self.clients.audit(env, node, shard, crate::types::Index(1));
+                    self.clients.audit(env, node, shard, from);
                 }
             }
         }

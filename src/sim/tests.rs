@@ -68,6 +68,12 @@ fn node_without_a_charter_takes_a_base_while_no_node_leads() {
     assert!(clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
 }
 
+/// The longest sound log begins with the last part of a record, which no client has read.
+#[test]
+fn audit_finds_the_later_parts_of_a_dropped_record() {
+    assert!(clean(261_993_447_895_585, &Bounds::default()).counts.drops > 0);
+}
+
 #[test]
 fn output_options_do_not_change_a_run() {
     let quiet = run(7, &Bounds::default(), RunOptions::default());
