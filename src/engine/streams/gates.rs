@@ -211,7 +211,8 @@ impl<P: StreamPort> StreamSet<P> {
     pub(super) fn close_gate(&self, stream: usize) {
         if self.uses[stream].gate.is_open() {
             self.uses[stream].gate.epoch.store(CLOSED, Ordering::Relaxed);
-            self.clock.fetch_add(0, Ordering::AcqRel);
+            // With a weaker ordering, the compiler drops an addition of 0 on x86, and later loads pass the store.
+            self.clock.fetch_add(0, Ordering::SeqCst);
         }
     }
 

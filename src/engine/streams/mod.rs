@@ -8,6 +8,8 @@
 mod gates;
 mod notices;
 #[cfg(test)]
+mod race_tests;
+#[cfg(test)]
 mod tests;
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
