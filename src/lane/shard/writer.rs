@@ -219,7 +219,11 @@ impl Shard {
         session: u64,
         stamp: Stamp,
     ) -> Result<(), WriterObstacle> {
-        match (self.find_state_at_end(cx)?, session == WRITER_SESSION) {
+        let state = self.find_state_at_end(cx);
+        if let Err(WriterObstacle::Rejected(outcome)) = &state {
+            self.note_rejected(cx, stamp, outcome);
+        }
+        match (state?, session == WRITER_SESSION) {
             (WriterState::Plain, false) => Ok(()),
             (WriterState::Plain, true) => Err(WriterObstacle::Mismatch(Stamp::ZERO)),
             (WriterState::Numbered(_), false) => Err(WriterObstacle::Rejected(Outcome::Forbidden)),

@@ -228,6 +228,30 @@ fn later_stamps_wait_until_rejected_record_is_resubmitted() {
     assert_eq!(engine.table.watermark(), Stamp::new(Epoch(0), Timestamp(15)));
 }
 
+/// A leader looks for a writer in its last record before it appends another.
+#[test]
+fn idle_notice_waits_for_a_record_that_an_unreadable_entry_has_held_up() {
+    const FIRST: u64 = 0x6565_646c_6565;
+    let mut bench = Bench::with_shards(1, 2, 16).elected();
+    bench.send(BOB, &[Request::OpenWriter { request: 1, shard: ShardId(1), generation: Epoch(1) }]);
+    assert!(is_committed(bench.run_and_receive(BOB)[0].1));
+    let table = Arc::new(WatermarkTable::new(2));
+    bench.lane.serve_engine(Arc::clone(&table));
+    let mut engine = Engine { bench, table, next_request: 1 };
+    assert!(is_committed(engine.request(StreamRequest::Register(ShardId(0)))));
+    assert!(is_committed(engine.submit(0, FIRST)));
+    engine.bench.lane.evict_durable();
+    engine.bench.disk().image.flip_last(&FIRST.to_le_bytes());
+    // After a restart, the stream's base spares the scan this entry, but the search for a writer needs it.
+    engine.bench.lane.shards[0].writer = Default::default();
+
+    assert_eq!(engine.submit(0, FIRST + 1), Outcome::Busy(BusyReason::Damaged));
+    let idle = Request::Idle { request: 9, shard: ShardId(0), stamp: Stamp::new(Epoch(0), Timestamp(FIRST + 2)) };
+    engine.bench.send(ALICE, &[idle]);
+    assert_eq!(engine.outcome_of(9), NOT_YET);
+    assert_eq!(engine.table.watermark(), Stamp::new(Epoch(0), Timestamp(FIRST)));
+}
+
 #[test]
 fn advance_or_cut_gives_up_a_rejected_record() {
     let mut engine = Engine::start();
