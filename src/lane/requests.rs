@@ -89,6 +89,10 @@ impl Requests {
             let is_enough = requests >= SUBMITS_PER_TURN_MAX || len_bytes >= SUBMIT_BYTES_PER_TURN_MAX;
             if is_enough { Flow::Stop } else { Flow::Continue }
         });
+        // The transport keeps one trace, and a later poll may find the end of the next engine.
+        if let Some(words) = transport.take_unfinished_apply() {
+            cx.engines.unfinished.on_end(bytemuck::cast(words));
+        }
         while let Some((client, malformed)) = self.malformed.pop() {
             transport.close(client, &alloc::format!("{malformed}"));
         }

@@ -270,14 +270,14 @@ impl<P: Platform> Lane<P> {
     /// Runs everything that no record waits for.
     #[inline(never)]
     fn run_chores(&mut self) {
-        let Lane { shards, context: cx, link, health, idle, peers, turn_stats, client_transport, .. } = self;
+        let Lane { shards, context: cx, link, health, idle, peers, turn_stats, .. } = self;
         tick(shards, cx, idle, link);
         if health.is_due(cx.now) {
             peers.founding.advance(shards, cx, link);
         }
         health.run(shards, cx, !turn_stats.was_busy());
         if cx.are_engines_due() {
-            engines::run(shards, cx, client_transport);
+            engines::run(shards, cx);
         }
         drain::poll(shards, cx, health.impairment() == Some(Impairment::DiskStalled));
         expire_submits(shards, cx);

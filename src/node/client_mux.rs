@@ -65,6 +65,7 @@ impl ClientTransport for ClientMux {
         }
     }
 
+    #[inline]
     fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
         self.rings.take_unfinished_apply()
     }

@@ -8,7 +8,6 @@
 //! Nothing here runs in a cluster whose engines have never held a lease.
 
 use super::confirm;
-use crate::io::ClientTransport as _;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::{HeldLease, PeerNote};
@@ -165,10 +164,7 @@ pub(crate) fn report_figures<P: Platform>(cx: &mut Context<P>, client: ClientRef
 
 /// Ends a silent lease, tells the peers about the own engine, and moves the leaderships.
 #[cold]
-pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, clients: &mut P::ClientTransport) {
-    if let Some(words) = clients.take_unfinished_apply() {
-        cx.engines.unfinished.on_end(bytemuck::cast(words));
-    }
+pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     confirm::expire(shards, cx);
     if cx.engines.has_takeover {
         let first = &mut shards[0];

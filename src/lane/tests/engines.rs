@@ -46,6 +46,20 @@ fn closed_lifeline_ends_the_lease_despite_a_late_renewal() {
 }
 
 #[test]
+fn two_crashes_without_a_lease_within_one_heartbeat_are_a_failure() {
+    let mut trio = trio();
+    trio.request(&lease(true), &[]);
+    trio.run_for(HEARTBEAT);
+    for has_failed in [false, true] {
+        trio.clients.0.borrow_mut().inbox.extend([MockEvent::Opened(BOB), MockEvent::Closed(BOB)]);
+        trio.clients.0.borrow_mut().unfinished_apply = Some([0, 3, 3, 0]);
+        trio.lanes[0].turn().unwrap();
+        let end = trio.lanes[0].context.engine_details().unfinished;
+        assert_eq!((end.first(), end.has_failed()), (Stamp::new(Epoch(0), Timestamp(3)), has_failed));
+    }
+}
+
+#[test]
 fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
     let mut trio = trio();
     trio.isolate(0);

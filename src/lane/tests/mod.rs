@@ -109,6 +109,8 @@ struct MockConnections {
     attached: Vec<ClientId>,
     /// Clients whose eviction was requested, and whether they were idle.
     yielded: Vec<(ClientId, bool)>,
+    /// The trace of the last engine that has ended within `apply`.
+    unfinished_apply: Option<[u64; 4]>,
 }
 
 #[derive(Clone, Default)]
@@ -172,6 +174,9 @@ impl ClientTransport for MockClientTransport {
 
     fn is_remote(client: ClientId) -> bool {
         client == REMOTE
+    }
+    fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
+        self.0.borrow_mut().unfinished_apply.take()
     }
     fn close(&mut self, client: ClientId, _: &str) {
         self.0.borrow_mut().dropped.push(client);

@@ -543,6 +543,7 @@ impl ClientTransport for RingClientTransport {
         }
     }
 
+    #[inline]
     fn take_unfinished_apply(&mut self) -> Option<[u64; 4]> {
         self.unfinished_apply.take()
     }
