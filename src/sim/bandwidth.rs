@@ -5,7 +5,7 @@ use super::plan::{Bounds, DatagramPlan, Plan};
 use super::simulator::Simulator;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::types::random::Random;
-use crate::types::{Acks, Index, ShardId};
+use crate::types::{Acks, ShardId};
 use crate::wire::client::ShardStatus;
 
 /// The share of runs with narrow links, and the share of the suitable runs among them with the drill.
@@ -126,6 +126,7 @@ impl Simulator {
         let leader = self.env.borrow().oracle.leader(BULK_SHARD).ok_or("a shard without faults has no leader")?;
         let follower = (leader + 1) % 3;
         let third = (leader + 2) % 3;
+        let stale = self.view(follower, BULK_SHARD).last.index;
         self.kill_without_restart(follower);
         let records = self.plan.bandwidth.map_or(0, |plan| plan.heartbeat_bytes / RECORD_BYTES);
         for _ in 0..BACKLOG_HEARTBEATS {
@@ -135,8 +136,9 @@ impl Simulator {
         self.run_for(4 * self.plan.election_ns);
         self.kill_without_restart(third);
         self.start(follower);
+        // The catch-up begins with the first new entry. A redial, and even an election, can precede it.
         let until_ns = self.env.borrow().now_ns + 20 * self.plan.election_ns;
-        self.run_until(until_ns, |simulator| simulator.view(follower, BULK_SHARD).last.index > Index(16));
+        self.run_until(until_ns, |simulator| simulator.view(follower, BULK_SHARD).last.index > stale);
         let backlog = self.view(leader, BULK_SHARD).last.index.0 - self.view(follower, BULK_SHARD).last.index.0;
         if backlog < BACKLOG_HEARTBEATS * records / 2 {
             return Err(format!("the drill has built a backlog of only {backlog} entries"));
@@ -216,16 +218,26 @@ impl Simulator {
 mod tests {
     use super::*;
 
+    fn assert_drill_passes(plan: Plan) {
+        let seed = plan.seed;
+        let mut simulator = Simulator::new(plan, false);
+        simulator.drill_bandwidth();
+        let env = simulator.env.borrow();
+        assert_eq!(env.oracle.violation, None, "seed {seed}:\n{}", env.trace.lines().join("\n"));
+        assert_eq!(env.oracle.counts.crashes, 2, "seed {seed}: the drill has ended early");
+    }
+
     #[test]
     fn current_shard_commits_while_another_catches_up_over_a_narrow_link() {
         let plans = (0..).map(|seed| Plan::draw(seed, &Bounds::default()));
         for plan in plans.filter(|plan| plan.bandwidth.is_some_and(|it| it.has_drill)).take(8) {
-            let seed = plan.seed;
-            let mut simulator = Simulator::new(plan, false);
-            simulator.drill_bandwidth();
-            let env = simulator.env.borrow();
-            assert_eq!(env.oracle.violation, None, "seed {seed}:\n{}", env.trace.lines().join("\n"));
-            assert_eq!(env.oracle.counts.crashes, 2, "seed {seed}: the drill has ended early");
+            assert_drill_passes(plan);
         }
+    }
+
+    /// With this seed, the leader dials the restarted follower so late that it has to be elected again.
+    #[test]
+    fn election_before_the_catch_up_is_not_timed() {
+        assert_drill_passes(Plan::draw(69_663_738_041_719, &Bounds::default()));
     }
 }
