@@ -128,9 +128,6 @@ pub use self::{
     node::{ImportError, ImportedDatabase, Node, NodeError, StartError, Stopper},
 };
 
-#[cfg_attr(not(internals), doc(hidden))]
-pub use self::compat::paths::root::*;
-
 // Modules for users.
 
 #[cfg(feature = "node")]

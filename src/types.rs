@@ -4,6 +4,7 @@ mod access;
 mod change;
 mod charter;
 mod checksum;
+mod histogram;
 mod members;
 mod printable;
 #[cfg_attr(not(internals), doc(hidden))]
@@ -21,6 +22,7 @@ pub use self::charter::{KeepRule, Purpose};
 pub(crate) use self::checksum::crc32c_of_parts;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
+pub use self::histogram::Histogram;
 pub use self::members::NodeSet;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::members::{Members, StoreTags};
@@ -28,7 +30,6 @@ pub use self::members::{Members, StoreTags};
 pub use self::printable::printable;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::shared::SharedBytes;
-pub use crate::compat::paths::types::*;
 use crate::limits::EPOCH_MAX;
 
 macro_rules! newtype {

@@ -221,7 +221,7 @@ fn a_frame_over_tcp_allocates_nothing() {
                 identity: identity(node),
                 source: ConnectionSource::Listener(listener),
                 peers,
-                registry: plimsoll::wire::identity::PeerRecords::unshared(),
+                registry: plimsoll::identity::PeerRecords::unshared(),
             };
             LinkEndpoint::new(TcpLink::new(options, reactor.clone()).unwrap(), reactor, NodeId(peer))
         };

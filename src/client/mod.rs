@@ -110,8 +110,6 @@ pub use self::transactions::{SafeTransaction, TransactionReadError, TransactionR
 pub(crate) use self::view::SharedView;
 pub use self::writer::Writer;
 use crate::address::Resolver;
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::client::*;
 use crate::os::fork::{self, ForkGeneration};
 use crate::os::random::random_u64;
 pub use crate::raft::Role;

@@ -11,8 +11,7 @@ use super::submitter::watch::is_watch;
 use super::submitter::wire_id;
 use super::{Client, ClientError};
 use crate::client::after;
-use crate::timing::Histogram;
-use crate::types::{Index, NodeId, NodeSet, ShardId};
+use crate::types::{Histogram, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{self as wire, HealthReport, RecordStage, Reply, Request, ShardMembers, ShardStatus};
 
 /// Number of the first request. Submits count from 1, and never get that far.

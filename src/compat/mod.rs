@@ -2,25 +2,12 @@
 //! *legacy*. Other modules only call into this one, and nothing here changes how two later builds work together.
 //! Only `charter` also serves the data of the releases up to 0.1.2.
 
-/// Defines deprecated aliases of types, each as `Legacy = path of the current type`.
-macro_rules! aliases {
-    ($($legacy:ident $(<$lifetime:lifetime>)? = $($path:ident)::+;)*) => {$(
-        #[deprecated(note = "use the type that this alias names")]
-        #[cfg_attr(not(internals), doc(hidden))]
-        pub type $legacy $(<$lifetime>)? = crate::$($path)::+ $(<$lifetime>)?;
-    )*};
-}
-
 #[cfg(feature = "node")]
 pub(crate) mod charter;
 #[cfg(feature = "node")]
 pub(crate) mod config;
 #[cfg(feature = "node")]
 pub(crate) mod directory;
-#[cfg(feature = "node")]
-pub(crate) mod metrics;
-pub(crate) mod names;
-pub(crate) mod paths;
 #[cfg(all(test, feature = "node"))]
 mod tests;
 pub(crate) mod wire;

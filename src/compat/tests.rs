@@ -1,10 +1,10 @@
-//! Files and Rust code as the legacy release has written them.
-#![allow(clippy::unwrap_used, deprecated)]
+//! Files as the legacy release has written them.
+#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{config, directory, metrics};
+use super::{config, directory};
 use crate::config::Config;
 use crate::support::{TempDir, temp_dir};
 
@@ -97,36 +97,4 @@ fn legacy_directory_keeps_its_keys_until_it_leaves_the_release() {
     directory::leave_legacy(path).unwrap();
     assert_eq!(first_files(), [&*identity, &*full_peer]);
     assert_eq!(whole_files(), first_files());
-}
-
-#[test]
-fn renamed_metric_has_both_names() {
-    let text = "plimsoll_log_pinned_bytes{lane=\"1\"} 4096\nplimsoll_log_pinned_bytes_other 7\n";
-    let added = metrics::with_legacy_names(text.to_owned()).split_off(text.len());
-    let lines: Vec<&str> = added.lines().skip(1).collect();
-    assert_eq!(lines, ["# TYPE plimsoll_log_end_bytes gauge", "plimsoll_log_end_bytes{lane=\"1\"} 4096"]);
-}
-
-/// A private import of the same name would hide an alias without an error.
-#[test]
-fn legacy_names_are_those_of_the_current_types() {
-    use std::any::TypeId;
-
-    use crate::{client, engine, local, log, node, watermark};
-
-    let pairs = [
-        (TypeId::of::<client::Options>(), TypeId::of::<client::ClientOptions>()),
-        (TypeId::of::<client::Outcome>(), TypeId::of::<client::SubmitOutcome>()),
-        (TypeId::of::<client::Record<'_>>(), TypeId::of::<client::CommittedRecord<'_>>()),
-        (TypeId::of::<client::ring::Options>(), TypeId::of::<client::ring::AttachOptions>()),
-        (TypeId::of::<client::ring::Waker>(), TypeId::of::<client::ring::ThreadWaker>()),
-        (TypeId::of::<engine::Fold>(), TypeId::of::<watermark::EpochState>()),
-        (TypeId::of::<local::Shape>(), TypeId::of::<local::ClusterOptions>()),
-        (TypeId::of::<log::record::Header>(), TypeId::of::<log::record::RecordHeader>()),
-        (TypeId::of::<node::Desk>(), TypeId::of::<node::AttachPoint>()),
-        (TypeId::of::<node::config::Log>(), TypeId::of::<node::config::LogConfig>()),
-    ];
-    for (at, (legacy, current)) in pairs.into_iter().enumerate() {
-        assert_eq!(legacy, current, "pair {at}");
-    }
 }

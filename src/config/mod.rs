@@ -48,8 +48,6 @@ pub use self::log::{DevicePaths, LogConfig, Reclaim};
 pub use self::memory::MemoryConfig;
 pub use self::rdma::RdmaConfig;
 pub use self::security::{RoleConfig, SecurityConfig};
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::node::config::*;
 
 const MIB: u64 = 1 << 20;
 

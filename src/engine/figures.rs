@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 use super::batch::ApplyProgress;
 use super::latency::SafeLatencies;
 use super::ledger::Ledger;
-use crate::timing::Histogram;
-use crate::types::{Stamp, Time};
+use crate::types::{Histogram, Stamp, Time};
 use crate::wire::engine::EngineFigures;
 
 /// The time over which the rate is measured.

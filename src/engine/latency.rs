@@ -14,8 +14,7 @@ use crossbeam_utils::CachePadded;
 
 use super::SubmitFate;
 use super::fates::FateBoard;
-use crate::timing::Histogram;
-use crate::types::{Stamp, Time};
+use crate::types::{Histogram, Stamp, Time};
 
 /// The highest hash of a sampled stamp.
 const USUAL_LIMIT: u64 = u64::MAX / 128;

@@ -92,8 +92,6 @@ pub use self::error::{TakeoverError, TakeoverErrorKind};
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
 pub use self::shell::{ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverOptions, TakeoverWatch};
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::engine::*;
 use crate::types::{Epoch, ShardId, Stamp};
 pub use crate::wire::engine::EngineState;
 

@@ -12,7 +12,6 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::pool::{Chunk, Slice};
-pub use crate::compat::paths::io::*;
 use crate::types::{Access, FlushProof, NodeId, NodeSet, SharedBytes, Time, WriteSequence};
 
 /// Clock that never goes back.

@@ -5,8 +5,7 @@ pub use super::context::rejections::RejectedSubmits;
 pub use super::context::turn_stats::{SLOW_TURN_NS, TurnStats};
 use super::events::Impairment;
 use super::turn::Lane;
-use crate::timing::Histogram;
-use crate::types::Index;
+use crate::types::{Histogram, Index};
 use crate::wire::client::{HealthReport, RecordStage, ShardStatus};
 use crate::wire::engine::EngineDetails;
 

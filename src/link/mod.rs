@@ -20,9 +20,6 @@ mod tests;
 #[cfg(feature = "client")]
 pub mod udp;
 
-#[cfg(feature = "client")]
-pub use crate::compat::paths::link::*;
-
 /// Counters of a TCP peer link or client transport since its creation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TcpCounters {

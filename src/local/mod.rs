@@ -18,8 +18,6 @@ pub use rustix::process::Signal;
 use rustix::process::{Pid, WaitId, WaitIdOptions};
 
 use crate::client::{Client, ClientOptions};
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::node::local::*;
 use crate::config::{Config, DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
 use crate::node::tls::authority::Authority;
 use crate::raft::Role;

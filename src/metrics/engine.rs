@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use crate::timing::Histogram;
+use crate::types::Histogram;
 use crate::wire::engine::{EngineDetails, EngineFigures};
 
 /// Renders the figures that are known.

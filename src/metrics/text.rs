@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 
 use super::families::{Description, Family, MetricKind, MetricSink};
-use crate::compat::metrics::with_legacy_names;
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -80,7 +79,7 @@ pub(super) fn render(mut samples: Vec<Sample<'_>>) -> String {
             _ => writeln!(text, " {value}"),
         };
     }
-    with_legacy_names(text)
+    text
 }
 
 #[cfg(test)]

@@ -84,10 +84,6 @@ pub use self::store::way_back::{hold_way_back, unhold_way_back};
 use self::supervisor::Supervisor;
 pub use self::tls::authority;
 use self::tls::credentials::SharedSecurity;
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::node::top::*;
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::paths::node::*;
 pub use crate::config::{Config, ConfigError};
 pub use crate::io::DiskError;
 use crate::kafka::GatewayMetrics;

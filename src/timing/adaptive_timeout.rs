@@ -19,7 +19,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// of CPU time, live peers are sometimes silent for longer. The timeout then grows, because replacing a live peer costs
 /// more than waiting for it. It shrinks again once all peers have been regular for a while.
 #[derive(Clone, Copy, Debug)]
-pub struct AdaptiveTimeout {
+pub(crate) struct AdaptiveTimeout {
     min: Duration,
     /// Kept ready, because lanes read it in every turn.
     current: Duration,
@@ -32,7 +32,7 @@ pub struct AdaptiveTimeout {
 
 impl AdaptiveTimeout {
     /// Creates a timeout that starts at its minimum.
-    pub fn new(min: Duration) -> AdaptiveTimeout {
+    pub(crate) fn new(min: Duration) -> AdaptiveTimeout {
         let zero = Duration::ZERO;
         AdaptiveTimeout { min, current: min, longest: zero, longest_before: zero, period_began: Time(0) }
     }
@@ -40,7 +40,7 @@ impl AdaptiveTimeout {
     /// Records that a peer has spoken after `silence`. Ignores a silence beyond the largest timeout: that was an
     /// absence, such as a restart, and does not measure the peer's pace.
     #[inline]
-    pub fn observe(&mut self, now: Time, silence: Duration) {
+    pub(crate) fn observe(&mut self, now: Time, silence: Duration) {
         let age = now.since(self.period_began);
         if age < PERIOD && silence <= self.longest {
             return;
@@ -57,7 +57,7 @@ impl AdaptiveTimeout {
     }
 
     /// Returns the current timeout.
-    pub fn get(&self) -> Duration {
+    pub(crate) fn get(&self) -> Duration {
         self.current
     }
 }

@@ -9,8 +9,6 @@
 
 use super::DecodeError;
 use super::frame::{self, FrameKind};
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::paths::founding::*;
 use crate::types::{FoundingId, Term};
 
 /// The first wire version whose clients understand a provisional id.

@@ -39,9 +39,6 @@ pub(crate) mod repair;
 pub mod seal;
 pub mod settings;
 
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::paths::wire::*;
-
 /// Reason why a reader rejected received bytes. Appears in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {

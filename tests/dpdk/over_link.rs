@@ -4,13 +4,13 @@ use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use plimsoll::identity::Identity;
 use plimsoll::io::{Clock, PeerEvent, PeerTransport};
 use plimsoll::link::datagram::{self, DatagramLink};
 use plimsoll::link::dpdk::DpdkCarrier;
 use plimsoll::os::clock::LaneClock;
 use plimsoll::types::{ClusterId, LaneId, NodeId, StoreId};
 use plimsoll::wire::frame::{FrameBuilder, FrameKind, ROW_BYTES};
-use plimsoll::wire::identity::Identity;
 
 use crate::child::{ChildArgs, open, print_event};
 

@@ -77,8 +77,6 @@ const ARROWS: &[(&str, &[&str])] = &[
                           "wire::client"]),
     ("bin::plimsoll-sim", &["config", "kafka", "sim"]),
     ("compat",          &["config", "os::durable_file"]),
-    ("compat::names",   &["client", "config", "local", "log", "node", "ring", "watermark", "wire::client"]),
-    ("compat::paths",   &["config", "disk", "doctor", "identity", "lane", "link", "logging", "metrics", "os", "ring"]),
     ("compat::wire",    &["log::record", "raft::Message", "raft::message", "wire"]),
 ];
 
@@ -97,7 +95,6 @@ const UNSAFE_FILES: &[&str] = &[
     "bench/counts/src/threads.rs",
     "bench/src/floor.rs",
     "examples/engine/pool.rs",
-    "src/compat/names/ring.rs",
     "src/engine/bundles/gather.rs",
     "src/ffi/barrier.rs",
     "src/ffi/checkpoint.rs",

@@ -8,8 +8,7 @@ use core::fmt;
 use core::time::Duration;
 
 use super::overview::{LaneLatencies, Overview};
-use crate::timing::Histogram;
-use crate::types::{NodeId, ShardId};
+use crate::types::{Histogram, NodeId, ShardId};
 use crate::wire::client::RecordStage;
 
 /// Commits that a diagnosis needs.

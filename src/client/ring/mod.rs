@@ -56,8 +56,6 @@ pub use self::wait::replace_sleep;
 pub use self::wait::{ThreadWaker, WaitResult};
 use super::RequestId;
 pub use super::tail::ReadError;
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::ring::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, PART_TIMEOUT, RECORD_BYTES_MAX};
 use crate::log::record::{payload_crc, shared_payload_crc};
 use crate::os::fork::{ForkGeneration, INHERITED};

@@ -13,8 +13,7 @@ use core::time::Duration;
 use super::pacer::Pacer;
 use crate::io::Clock;
 use crate::raft::{Raft, Role};
-use crate::timing::Histogram;
-use crate::types::{EntryId, Index, NodeId, Time};
+use crate::types::{EntryId, Histogram, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
 /// The shortest time between two entries whose stages within a turn are measured.

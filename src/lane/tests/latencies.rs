@@ -1,7 +1,7 @@
 //! The histograms of the stages of a record's way.
 
 use super::*;
-use crate::timing::Histogram;
+use crate::types::Histogram;
 use crate::wire::client::RecordStage;
 
 const STALL: Duration = Duration::from_millis(20);

@@ -2,8 +2,6 @@
 
 use alloc::vec::Vec;
 
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::log::assemble::*;
 use crate::limits::RECORD_BYTES_MAX;
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, RecordRef};
 use crate::types::{Index, Term};

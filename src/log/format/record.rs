@@ -50,8 +50,6 @@
 use bytemuck::{Pod, Zeroable};
 
 pub(crate) use super::writer::{WRITER_BASE_BYTES, WRITER_SESSION, WriterState};
-#[cfg_attr(not(internals), doc(hidden))]
-pub use crate::compat::names::log::record::*;
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES, TERM_MAX};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
 use crate::types::{

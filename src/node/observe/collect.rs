@@ -17,8 +17,7 @@ use crate::metrics::{Family, LaneVerdict, MetricSink};
 use crate::node::client_mux::ClientMux;
 use crate::node::links::{AnyLink, Links};
 use crate::raft::Role;
-use crate::timing::Histogram;
-use crate::types::NodeId;
+use crate::types::{Histogram, NodeId};
 use crate::watermark::table::WatermarkTable;
 use crate::wire::client::{NodeFacts, RecordStage, Symptom};
 

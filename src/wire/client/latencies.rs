@@ -8,8 +8,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use crate::timing::Histogram;
-use crate::types::{NodeId, crc32c};
+use crate::types::{Histogram, NodeId, crc32c};
 use crate::wire::DecodeError;
 
 /// A stage of a record's way through a lane.

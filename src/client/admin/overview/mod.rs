@@ -18,8 +18,7 @@ use crate::client::{Client, ClientError, ShardCharter};
 use crate::health::Verdict;
 use crate::limits::BUNDLED_LOG_VERSION;
 use crate::raft::Role;
-use crate::timing::Histogram;
-use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId};
+use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, RecordStage, ShardMembers, ShardStatus};
 use crate::wire::engine::EngineDetails;
 
