@@ -1594,9 +1594,7 @@ plimsoll_status plimsoll_mako_submit(const struct plimsoll_mako *mako,
 
 #endif /* PLIMSOLL_H */
 
-// Programs for version 1 of the API, with callbacks, define PLIMSOLL_USE_VERSION as 1. This header is version 2.
-#if defined(PLIMSOLL_USE_VERSION) && PLIMSOLL_USE_VERSION == 1
-#include <plimsoll/v1.h>
-#elif defined(PLIMSOLL_USE_VERSION) && PLIMSOLL_USE_VERSION != 2
-#error "PLIMSOLL_USE_VERSION must be 1 (callbacks) or 2 (events)"
+// This header is version 2 of the API. Version 1 had functions of the same names with other arguments.
+#if defined(PLIMSOLL_USE_VERSION) && PLIMSOLL_USE_VERSION != 2
+#error "only version 2 of the API exists: remove PLIMSOLL_USE_VERSION, and replace the callbacks by the events of plimsoll_poll"
 #endif
