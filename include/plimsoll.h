@@ -98,10 +98,10 @@
 #define PLIMSOLL_VERSION_MAJOR 0
 
 // See PLIMSOLL_VERSION_MAJOR.
-#define PLIMSOLL_VERSION_MINOR 1
+#define PLIMSOLL_VERSION_MINOR 2
 
 // See PLIMSOLL_VERSION_MAJOR.
-#define PLIMSOLL_VERSION_PATCH 3
+#define PLIMSOLL_VERSION_PATCH 0
 
 // The most parts that plimsoll_takeover_try_submit joins.
 #define PLIMSOLL_PARTS_MAX 8

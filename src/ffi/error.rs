@@ -11,9 +11,9 @@ use super::takeover_error::TakeoverCause;
 /// The version of this header. plimsoll_version returns that of the library.
 pub const PLIMSOLL_VERSION_MAJOR: u32 = 0;
 /// See PLIMSOLL_VERSION_MAJOR.
-pub const PLIMSOLL_VERSION_MINOR: u32 = 1;
+pub const PLIMSOLL_VERSION_MINOR: u32 = 2;
 /// See PLIMSOLL_VERSION_MAJOR.
-pub const PLIMSOLL_VERSION_PATCH: u32 = 3;
+pub const PLIMSOLL_VERSION_PATCH: u32 = 0;
 
 const VERSION: &CStr = match CStr::from_bytes_with_nul(concat!(env!("CARGO_PKG_VERSION"), "\0").as_bytes()) {
     Ok(version) => version,
