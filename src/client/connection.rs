@@ -13,7 +13,6 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use rustls::pki_types::CertificateDer;
 
 use super::connection_end::{CloseCause, ConnectionEnd};
-use crate::compat::wire::Dialect;
 use crate::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::os::fork;
 use crate::security::{Handshake, TLS_RECORD};
@@ -44,7 +43,6 @@ pub(super) enum ConnectionState {
 pub(super) struct NodeConnection {
     pub(super) lane: LaneId,
     pub(super) state: ConnectionState,
-    pub(super) dialect: Dialect,
     pub(super) last_received: Instant,
     pub(super) probed_at: Option<Instant>,
     /// Whether epoll reports room to write.
@@ -92,7 +90,7 @@ impl NodeConnection {
     /// Starts to connect. The hello waits in `outgoing`.
     pub(super) fn open(
         address: SocketAddr,
-        (hello, dialect): (Hello, Dialect),
+        hello: Hello,
         handshake: Option<Handshake>,
         now: Instant,
     ) -> io::Result<NodeConnection> {
@@ -114,14 +112,13 @@ impl NodeConnection {
         Ok(NodeConnection {
             lane: hello.lane,
             state: ConnectionState::Connecting,
-            dialect,
             last_received: now,
             probed_at: None,
             watches_write: true,
             stream,
             builder: FrameBuilder::new(FrameKind::Request),
             body: Vec::new(),
-            outgoing: dialect.client_hello(hello),
+            outgoing: Greeting::Hello(hello).encode().to_vec(),
             written: 0,
             frames: 0,
             unwritten: VecDeque::new(),
@@ -164,12 +161,6 @@ impl NodeConnection {
     /// Whether the TLS handshake waits for room to write.
     pub(super) fn handshake_wants_write(&self) -> bool {
         self.handshake.as_ref().is_some_and(Handshake::wants_write)
-    }
-
-    /// Whether a legacy node may have ended the connection: it is plain, and its hello has got no answer.
-    pub(super) fn needs_fallback(&self) -> bool {
-        let is_unanswered = self.state == ConnectionState::Greeting && self.filled.is_empty();
-        is_unanswered && self.dialect == Dialect::Current && self.keys.is_none() && self.handshake.is_none()
     }
 
     /// Whether frames can be sent and received.

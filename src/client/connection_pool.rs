@@ -15,7 +15,6 @@ use super::requests::PendingRequest;
 use super::submitter::RequestSink;
 use super::{Client, ClientError};
 use crate::address::{Address, Resolution};
-use crate::compat::wire::Dialect;
 use crate::types::{LaneId, NodeId, ShardId, StoreId};
 use crate::wire::client as wire;
 use crate::wire::founding::Origin;
@@ -65,11 +64,6 @@ impl ConnectionSlot {
     /// Whether the node has answered the greeting.
     pub(super) fn is_ready(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.state == ConnectionState::Ready)
-    }
-
-    /// Returns the dialect of the present connection.
-    pub(super) fn dialect(&self) -> Dialect {
-        self.connection.as_ref().map_or(Dialect::Current, |connection| connection.dialect)
     }
 
     /// Whether the node knows the terms in submits.
@@ -176,13 +170,13 @@ impl Client {
     pub(super) fn open_requested(&mut self, now: Instant) -> bool {
         let mut is_any = false;
         while let Some(at) = self.submitter.next_dial() {
-            self.open(at, Dialect::Current, now);
+            self.open(at, now);
             is_any = true;
         }
         is_any
     }
 
-    fn open(&mut self, at: usize, dialect: Dialect, now: Instant) {
+    fn open(&mut self, at: usize, now: Instant) {
         let ConnectionSlot { member, lane, .. } = self.slots[at];
         // Lane 0 of a node with another number of lanes must still greet, because that number may be right.
         let lanes = if lane != LaneId(0) { self.lanes } else { self.options.lanes };
@@ -190,10 +184,8 @@ impl Client {
         // A hello may reach another node, as through a load balancer. That node must keep its own connection to this
         // client, so each member gets another name. Names are odd, because 0 is no name.
         let hello = Hello { store: StoreId(self.session.wrapping_add(2 * member as u64)), ..hello };
-        if dialect == Dialect::Current {
-            self.slots[at].address.clone_from(self.view.lock().addresses(member).best());
-            self.options.members[member].1.clone_from(&self.slots[at].address);
-        }
+        self.slots[at].address.clone_from(self.view.lock().addresses(member).best());
+        self.options.members[member].1.clone_from(&self.slots[at].address);
         let found = match self.resolver.resolve(&self.slots[at].address.for_lane(lane)) {
             Resolution::Ready(address) => Ok(address),
             Resolution::Failed(error) => Err(error),
@@ -205,7 +197,7 @@ impl Client {
         let has_failed = self.slots[at].failures > 0;
         let opened = found.and_then(|address| {
             let handshake = self.identity.as_mut().map(|identity| identity.dial(has_failed, now));
-            let connection = NodeConnection::open(address, (hello, dialect), handshake, now)?;
+            let connection = NodeConnection::open(address, hello, handshake, now)?;
             let data = epoll::EventData::new_u64(at as u64);
             let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT;
             epoll::add(&self.epoll, &connection, data, flags)?;
@@ -343,11 +335,6 @@ impl Client {
         match connection.receive() {
             Ok(true) => connection.last_received = now,
             Ok(false) => return false,
-            Err(_) if connection.needs_fallback() => {
-                drop(self.take_connection(at));
-                self.open(at, Dialect::Legacy, now);
-                return false;
-            }
             Err(error) => {
                 self.close(at, ConnectionEnd::of_loss(&error), now);
                 return false;
@@ -407,9 +394,6 @@ impl Client {
     fn handle_greeting(&mut self, at: usize, lane: LaneId, frame: &[u8]) -> Result<(), ConnectionEnd> {
         let node = self.options.members[self.slots[at].member].0;
         let welcome @ Welcome { extensions, .. } = check_greeting(frame, node, lane)?;
-        if !self.slots[at].dialect().accepts(&welcome) {
-            return Err("it closed a connection without answering the hello".to_owned().into());
-        }
         self.check_founding(node, extensions.origin)?;
         self.check_shape(welcome)?;
         let slot = &mut self.slots[at];

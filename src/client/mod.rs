@@ -58,7 +58,6 @@ mod fate;
 mod foundings;
 mod identity;
 mod inherited;
-mod legacy;
 mod lookout;
 mod members;
 mod options;

@@ -275,10 +275,9 @@ impl Client {
         until: Instant,
         make: impl FnOnce(u64) -> Request<'a>,
     ) -> Result<Response, ClientError> {
-        let mut request = None;
-        let id = self.send_request(node, shard, until, |id| *request.insert(make(id)))?;
-        if let (Some(answer), Some(request)) = (self.await_response(id, until), request) {
-            return self.adapt_to_legacy(node, &request, answer?);
+        let id = self.send_request(node, shard, until, make)?;
+        if let Some(answer) = self.await_response(id, until) {
+            return answer;
         }
         self.requests.remove(&id);
         let address = self.options.address(self.member_index(node)?, shard.lane(self.lanes));
@@ -351,7 +350,7 @@ impl Client {
         let id = self.next_request;
         self.next_request += 1;
         if let Some(connection) = &mut self.slots[at].connection {
-            let request = connection.dialect.request(make(wire_id(id, 0)));
+            let request = make(wire_id(id, 0));
             let payload = match request {
                 Request::Submit(submit) | Request::Shrink(submit) => submit.payload.to_vec(),
                 _ => Vec::new(),

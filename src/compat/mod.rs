@@ -10,4 +10,3 @@ pub(crate) mod config;
 pub(crate) mod directory;
 #[cfg(all(test, feature = "node"))]
 mod tests;
-pub(crate) mod wire;

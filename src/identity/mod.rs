@@ -11,11 +11,14 @@ pub use self::founding::FoundingState;
 pub(crate) use self::founding::{RestoredStart, SavedFounding};
 use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::founding::Origin;
-use crate::wire::hello::{Extensions, Hello, HelloError, Versions, Welcome};
+use crate::wire::hello::{Extensions, Hello, HelloError, NODE_WIRE_MIN, Versions, Welcome};
 use crate::wire::settings::ClusterSettings;
 
 /// Number of data directories per peer whose newest run a node remembers without a promise.
 const SEEN_MAX: usize = 16;
+
+/// The versions that a peer must have in common with this node.
+const PEER_VERSIONS: Versions = Versions { wire_min: NODE_WIRE_MIN, ..Versions::OWN };
 
 /// Identity of this node on one lane.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +56,9 @@ impl Identity {
         if hello.cluster != self.cluster {
             return Err(HelloError::Cluster { expected: self.cluster, found: hello.cluster });
         }
-        self.check_extensions(&hello.extensions)?;
+        let accepted = if hello.node.is_some() { PEER_VERSIONS } else { Versions::OWN };
+        check_versions(accepted, hello.extensions.versions)?;
+        self.check_settings(&hello.extensions)?;
         let is_unstated = hello.lanes == 0 && hello.node.is_none();
         self.check_lane(if is_unstated { self.lanes } else { hello.lanes }, hello.lane)
     }
@@ -62,9 +67,6 @@ impl Identity {
     /// peer is a member and that the [`PeerRegistry`] accepts it.
     pub fn check_peer(&self, hello: &Hello) -> Result<NodeId, HelloError> {
         self.check(hello)?;
-        if hello.node.is_some() {
-            self.check_unstated_shape(&hello.extensions)?;
-        }
         match hello.to {
             Some(found) if found != self.node => Err(HelloError::WrongNode { expected: self.node, found }),
             _ => Ok(hello.node.unwrap_or_default()),
@@ -76,12 +78,8 @@ impl Identity {
         if welcome.node != peer {
             return Err(HelloError::UnknownNode { found: welcome.node });
         }
-        self.check_extensions(&welcome.extensions)?;
-        self.check_unstated_shape(&welcome.extensions)?;
-        // An earlier release states no shape.
-        if welcome.shards != self.settings.shards {
-            return Err(HelloError::Settings { expected: self.settings, found: welcome.extensions.settings });
-        }
+        check_versions(PEER_VERSIONS, welcome.extensions.versions)?;
+        self.check_settings(&welcome.extensions)?;
         self.check_lane(welcome.lanes, welcome.lane)
     }
 
@@ -128,12 +126,7 @@ impl Identity {
         Ok(())
     }
 
-    fn check_extensions(&self, found: &Extensions) -> Result<(), HelloError> {
-        let (own, theirs) = (Versions::OWN, found.versions);
-        if own.common_wire(&theirs).is_none() {
-            let range = |versions: Versions| (versions.wire_min, versions.wire_max);
-            return Err(HelloError::Version { expected: range(own), found: range(theirs) });
-        }
+    fn check_settings(&self, found: &Extensions) -> Result<(), HelloError> {
         // A node that has joined the cluster later does not know its first voters.
         let is_stated = found.settings != 0 && self.settings.checksum() != 0;
         if is_stated && found.settings != self.settings.checksum() {
@@ -144,15 +137,14 @@ impl Identity {
         }
         Ok(())
     }
+}
 
-    /// Rejects a peer of release 0.1.0, which states no shape, if this cluster has bundles.
-    fn check_unstated_shape(&self, found: &Extensions) -> Result<(), HelloError> {
-        let expected = self.settings.shape();
-        if found.shape == 0 && ClusterSettings::shape_has_bundles(expected) {
-            return Err(HelloError::Shape { expected, found: 0 });
-        }
-        Ok(())
+fn check_versions(accepted: Versions, stated: Versions) -> Result<(), HelloError> {
+    if accepted.common_wire(&stated).is_none() {
+        let range = |versions: Versions| (versions.wire_min, versions.wire_max);
+        return Err(HelloError::Version { expected: range(accepted), found: range(stated) });
     }
+    Ok(())
 }
 
 /// Remembers each peer's data directory and incarnation. All links of a node share one registry. A peer that lost its
@@ -388,6 +380,26 @@ mod tests {
         assert_eq!(here.check_welcome(NodeId(2), &other), Err(error));
     }
 
+    #[test]
+    fn peer_before_0_1_3_is_rejected_and_a_client_is_not() {
+        let here = identity(2);
+        for wire_max in 1..=Versions::OWN.wire_max {
+            let mut hello = identity(1).hello(NodeId(2));
+            let mut welcome = identity(1).welcome();
+            let mut client = Hello::for_client(here.cluster, here.lane, here.lanes);
+            for extensions in [&mut hello.extensions, &mut welcome.extensions, &mut client.extensions] {
+                extensions.versions.wire_max = wire_max;
+            }
+            let error = HelloError::Version { expected: (7, Versions::OWN.wire_max), found: (1, wire_max) };
+            let verdict = if wire_max < 7 { Err(error) } else { Ok(()) };
+            assert_eq!(here.check(&hello), verdict);
+            assert_eq!(here.check_peer(&hello).map(drop), verdict);
+            assert_eq!(here.check_welcome(NodeId(1), &welcome), verdict);
+            assert_eq!(error.to_string().ends_with("; upgrade that node to 0.1.3 first"), verdict.is_err());
+            assert_eq!(here.check(&client), Ok(()));
+        }
+    }
+
     fn run(number: u32, run: u64) -> Incarnation {
         Incarnation { number, run }
     }
@@ -414,7 +426,7 @@ mod tests {
         let rolled_back = |found| Err(HelloError::RolledBack { expected: 2, found });
         assert_eq!(peers.check(peer, store, run(1, 3)), rolled_back(1));
         assert_eq!(peers.check(peer, store, run(2, 8)), rolled_back(2), "a copy from before the last start");
-        assert_eq!(peers.check(peer, store, Incarnation::UNKNOWN), Ok(()), "a build that does not state it");
+        assert_eq!(peers.check(peer, store, Incarnation::UNKNOWN), Ok(()), "a greeting that does not state it");
         peers.connected(peer, store, run(3, 9));
         assert!(peers.pin(peer), "a regular restart updates the record");
         let newer = Err(HelloError::RolledBack { expected: 3, found: 2 });
@@ -475,9 +487,6 @@ mod tests {
             assert!(matches!(here.check_peer(&other.hello(NodeId(2))), Err(HelloError::Shape { .. })));
             assert!(matches!(other.check_welcome(NodeId(2), &here.welcome()), Err(HelloError::Shape { .. })));
         }
-        let mut earlier = joiner(5, false).welcome();
-        earlier.extensions.shape = 0;
-        assert!(matches!(here.check_welcome(NodeId(1), &earlier), Err(HelloError::Settings { .. })));
     }
 
     #[test]
@@ -485,15 +494,9 @@ mod tests {
         let plain = Identity { settings: ClusterSettings::new([], 4, true), ..identity(1) };
         let here = Identity { settings: plain.settings.with_bundles(true), ..identity(2) };
         assert!(matches!(plain.check_welcome(NodeId(2), &here.welcome()), Err(HelloError::Shape { .. })));
-        for shape in [plain.settings.shape(), 0] {
-            let mut hello = plain.hello(NodeId(2));
-            let mut welcome = plain.welcome();
-            hello.extensions.shape = shape;
-            welcome.extensions.shape = shape;
-            let error = HelloError::Shape { expected: here.settings.shape(), found: shape };
-            assert_eq!(here.check_peer(&hello), Err(error));
-            assert_eq!(here.check_welcome(NodeId(1), &welcome), Err(error));
-        }
+        let error = HelloError::Shape { expected: here.settings.shape(), found: plain.settings.shape() };
+        assert_eq!(here.check_peer(&plain.hello(NodeId(2))), Err(error));
+        assert_eq!(here.check_welcome(NodeId(1), &plain.welcome()), Err(error));
         assert_eq!(here.check(&Hello::for_client(here.cluster, here.lane, here.lanes)), Ok(()));
     }
 

@@ -77,9 +77,6 @@ pub const KEEPALIVE_BYTES: usize = HEADER_BYTES + size_of::<Keepalive>();
 /// Highest valid datagram number and limit. No session reaches it, and sums of two such numbers do not overflow.
 pub const NUMBER_MAX: u64 = 1 << 62;
 
-/// The first wire version in which a keepalive can request datagrams again.
-pub(crate) const REPEATS_SINCE: u8 = 7;
-
 const PARAMETERS_BYTES: usize = size_of::<SessionParameters>();
 const FRAME_BYTES_MIN: usize = FRAME_HEADER_BYTES + ROW_BYTES;
 const CRC_OFFSET: usize = HEADER_BYTES - 4;

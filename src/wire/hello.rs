@@ -61,6 +61,10 @@ pub const GREETING_BYTES: usize = crate::limits::FRAME_HEADER_BYTES + frame::ROW
 /// The first wire version with lifelines.
 pub const LIFELINES_SINCE: u8 = 4;
 
+/// The oldest wire version of a node that this build works with, as its peer or as its client. Release 0.1.3 has it. A
+/// node still serves clients of all versions in [`Versions::OWN`].
+pub(crate) const NODE_WIRE_MIN: u8 = 7;
+
 /// Versions that a build supports.
 ///
 /// A new wire version adds messages, which `docs/wire-protocol.md` and `docs/node-protocol.md` list. Both ends may send
@@ -185,8 +189,9 @@ pub enum HelloError {
     AlreadyRunning,
     /// The two ends have no version of the wire protocol in common. Each pair holds the oldest and the newest version.
     #[error(
-        "wire versions {} to {} are supported here, the hello offers {} to {}; upgrade the older build",
-        .expected.0, .expected.1, .found.0, .found.1
+        "wire versions {} to {} are supported here, the hello offers {} to {}; {}",
+        .expected.0, .expected.1, .found.0, .found.1,
+        if .found.1 < NODE_WIRE_MIN { "upgrade that node to 0.1.3 first" } else { "upgrade the older build" }
     )]
     Version { expected: (u8, u8), found: (u8, u8) },
     /// The connection is plain, and only sealed ones are accepted.
@@ -386,6 +391,14 @@ impl Hello {
     /// Returns the hello of a client of this build. `lanes` is 0 if the client does not know the number yet.
     pub fn for_client(cluster: ClusterId, lane: LaneId, lanes: u16) -> Hello {
         Hello { cluster, node: None, store: StoreId(0), to: None, lane, lanes, extensions: Extensions::CLIENT }
+    }
+
+    /// Returns whether the hello states no wire version after the first.
+    ///
+    /// A node of 0.1.3 repeats an unanswered hello in that form, and marks the repetition. A link drops a marked hello,
+    /// because a reject would tell both operators to upgrade a node that needs no upgrade.
+    pub(crate) fn has_first_version(&self) -> bool {
+        self.extensions.versions.wire_max == 1
     }
 
     /// Returns the same hello, with the sender's origin.

@@ -77,7 +77,6 @@ const ARROWS: &[(&str, &[&str])] = &[
                           "wire::client"]),
     ("bin::plimsoll-sim", &["config", "kafka", "sim"]),
     ("compat",          &["config", "os::durable_file"]),
-    ("compat::wire",    &["log::record", "raft::Message", "raft::message", "wire"]),
 ];
 
 /// Modules that build without an operating system, with all modules below them.

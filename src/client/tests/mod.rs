@@ -1,7 +1,6 @@
 //! Tests of the client against scripted nodes, which are threads on loopback.
 #![allow(clippy::unwrap_used)]
 
-mod legacy;
 mod lookup;
 mod members;
 mod overview;

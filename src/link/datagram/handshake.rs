@@ -6,10 +6,9 @@ use super::notice::LinkNotice;
 use super::peer::{DatagramPeer, DialState, PENDING_FOR, PENDING_MAX, PendingSession, REDIAL_MIN, Session};
 use super::repeats::SentCopies;
 use super::{DATAGRAM_BYTES_MIN, WINDOW_MIN};
-use crate::compat::wire::Dialect;
 use crate::io::PeerEvent;
 use crate::types::StoreId;
-use crate::wire::datagram::{REPEATS_SINCE, SessionHeader, SessionParameters};
+use crate::wire::datagram::{SessionHeader, SessionParameters};
 use crate::wire::hello::{Extensions, Greeting, Hello, HelloError, Welcome};
 
 /// Smallest window that an end may announce.
@@ -17,6 +16,9 @@ const LIMIT_MIN: u64 = WINDOW_MIN as u64 - PROBES_HELD;
 
 /// A live peer is heard within this number of keepalive intervals.
 const HEARD_WITHIN: u32 = 2;
+
+/// The upper half of the session id in a hello that a node of 0.1.3 repeats: see [`Hello::has_first_version`].
+const REPETITION_MARK: u64 = u32::from_be_bytes(*b"FALL") as u64;
 
 impl<A: Copy + Eq> DatagramState<A> {
     /// Handles a request for a session. The session begins only when a datagram names the id of the welcome.
@@ -29,9 +31,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         len_bytes: usize,
     ) {
         let Greeting::Hello(hello) = greeting else { return };
-        let dialect = Dialect::of(&hello.extensions);
-        if dialect == Dialect::Legacy && Dialect::of_session(offer.session) == Dialect::Legacy {
-            // The fallback of a later build, which sends its own hello, too.
+        if hello.has_first_version() && offer.session >> 32 == REPETITION_MARK {
             return;
         }
         let at = match self.admit(&hello) {
@@ -62,7 +62,7 @@ impl<A: Copy + Eq> DatagramState<A> {
             return;
         }
         let own = self.add_pending(at, from, limit, &offer, (hello.store, hello.extensions), len_bytes);
-        self.queue_reply(from, offer.session, ReplyKind::Welcome { own, got_bytes: len_bytes, dialect });
+        self.queue_reply(from, offer.session, ReplyKind::Welcome { own, got_bytes: len_bytes });
     }
 
     /// Whether to answer a valid hello of this peer.
@@ -144,9 +144,6 @@ impl<A: Copy + Eq> DatagramState<A> {
     ) -> usize {
         let Greeting::Welcome(welcome) = greeting else { return 0 };
         let asked = |peer: &DatagramPeer<A>| peer.has_dialled(place.session);
-        if !Dialect::of_session(place.session).accepts(&welcome) {
-            return 0;
-        }
         let fits = offer.datagram_bytes_max as usize >= DATAGRAM_BYTES_MIN && place.limit >= LIMIT_MIN;
         let Some(at) = self.peers.iter().position(asked).filter(|_| fits) else {
             self.counters.unexpected += 1;
@@ -218,7 +215,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         session.busy_poll = self.busy_poll;
         if self.reliable {
             session.trust_path();
-        } else if pending.extensions.versions.wire_max >= REPEATS_SINCE {
+        } else {
             session.copies = Some(SentCopies::new());
         }
         peer.receive_window.reset();
@@ -254,8 +251,7 @@ impl<A: Copy + Eq> DatagramState<A> {
             let there = peer.pending.iter().filter(|pending| pending.address == address);
             if let Some(&pending) = there.max_by_key(|pending| pending.welcomed) {
                 let PendingSession { own, theirs, hello_bytes, .. } = pending;
-                let dialect = Dialect::of(&pending.extensions);
-                self.queue_reply(address, theirs, ReplyKind::Welcome { own, got_bytes: hello_bytes, dialect });
+                self.queue_reply(address, theirs, ReplyKind::Welcome { own, got_bytes: hello_bytes });
             }
         }
     }

@@ -11,7 +11,6 @@ use super::peer::{DatagramPeer, DialState, KEEPALIVE_MAX, REDIAL_MIN};
 use super::reassembly::Reassembly;
 use super::retransmit::RetransmitBuffer;
 use super::{Carrier, DATAGRAM_BYTES_MIN, DatagramCounters, LinkNotice, WINDOW_MIN};
-use crate::compat::wire::{Dialect, to_legacy_peer};
 use crate::identity::{Identity, PeerRecords, PeerRegistry};
 use crate::io::pool::BufferPool;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
@@ -147,7 +146,6 @@ pub(super) enum ReplyKind {
     Welcome {
         own: u64,
         got_bytes: usize,
-        dialect: Dialect,
     },
     Reject(Greeting),
     UnknownSession,
@@ -175,17 +173,13 @@ impl<C: Carrier> PeerTransport for DatagramLink<C> {
 
     fn send(&mut self, to: NodeId, parts: &[&[u8]]) -> Result<(), Full<()>> {
         let Some(place) = self.state.peers.iter().position(|peer| peer.id == to) else { return Ok(()) };
-        let Some(session) = &self.state.peers[place].session else { return Ok(()) };
+        if self.state.peers[place].session.is_none() {
+            return Ok(());
+        }
         let len_bytes = parts.iter().map(|part| part.len()).sum::<usize>();
         assert!(len_bytes <= FRAME_BYTES_MAX, "a frame of {len_bytes} bytes is too long");
         self.quiet_until = Time(0);
-        let sent = match session.dialect {
-            Dialect::Current => self.send_frame(place, parts, len_bytes),
-            Dialect::Legacy => {
-                let frame = to_legacy_peer(parts);
-                self.send_frame(place, &[&frame], frame.len())
-            }
-        };
+        let sent = self.send_frame(place, parts, len_bytes);
         let counters = &mut self.state.counters;
         if sent.is_ok() {
             counters.frames_out += 1;

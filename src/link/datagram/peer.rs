@@ -10,7 +10,6 @@ use super::notice::CloseReason;
 use super::reassembly::Reassembly;
 use super::repeats::{GapRequests, SentCopies, TailProbe};
 use super::retransmit::RetransmitBuffer;
-use crate::compat::wire::Dialect;
 use crate::timing::AdaptiveTimeout;
 use crate::types::{Incarnation, NodeId, StoreId, Time};
 use crate::wire::datagram::{HEADER_BYTES, SessionHeader};
@@ -141,10 +140,9 @@ pub(super) struct Session<A> {
     pub(super) own: u64,
     /// Id that this end's datagrams name.
     pub(super) theirs: u64,
-    pub(super) dialect: Dialect,
     pub(super) credits: Credits,
     pub(super) congestion: Congestion,
-    /// `None` if no datagram is repeated, because the carrier is reliable or the peer runs an earlier release.
+    /// `None` if no datagram is repeated, because the carrier is reliable.
     pub(super) copies: Option<SentCopies>,
     pub(super) gaps: GapRequests,
     pub(super) tail: TailProbe,
@@ -219,8 +217,7 @@ impl<A: Copy> DatagramPeer<A> {
 
     /// Whether this end awaits the answer to a hello that stated this session id.
     pub(super) fn has_dialled(&self, session: u64) -> bool {
-        let is_own = session == self.dial.own || session == Dialect::Legacy.session(self.dial.own);
-        self.must_dial() && is_own && self.dial.tries > 0
+        self.must_dial() && session == self.dial.own && self.dial.tries > 0
     }
 
     /// Removes welcomed sessions that were not confirmed in time.
@@ -279,7 +276,6 @@ impl<A: Copy> Session<A> {
             address: pending.address,
             own: pending.own,
             theirs: pending.theirs,
-            dialect: Dialect::of(&pending.extensions),
             credits: Credits::new(pending.limit, own_window),
             congestion: Congestion::new(),
             copies: None,

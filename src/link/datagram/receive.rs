@@ -116,7 +116,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         }
         match *body {
             Body::Data(bytes) => {
-                let events = deliver_frame(peer.id, &session.dialect.read_peer_frame(bytes), counters, sink);
+                let events = deliver_frame(peer.id, bytes, counters, sink);
                 peer.receive_window.adjust_penalty(1, events > 0);
                 events
             }
@@ -153,9 +153,7 @@ impl<A: Copy + Eq> DatagramState<A> {
         peer.receive_window.penalize(peer.reassembly.take_abandoned());
         match outcome {
             FragmentOutcome::Complete(place) => {
-                let dialect = peer.session.as_ref().map_or_else(Default::default, |session| session.dialect);
-                let frame = dialect.read_peer_frame(peer.reassembly.frame(place));
-                let events = deliver_frame(peer.id, &frame, counters, sink);
+                let events = deliver_frame(peer.id, peer.reassembly.frame(place), counters, sink);
                 peer.receive_window.adjust_penalty(piece.0.fragments(), events > 0);
                 events
             }

@@ -9,18 +9,15 @@ use super::peer::{DatagramPeer, Session, fallback_bytes};
 use super::reassembly::Reassembly;
 use super::retransmit::{OutgoingFragment, RetransmitBuffer};
 use super::{Carrier, DatagramCounters, LinkNotice};
-use crate::compat::wire::Dialect;
 use crate::io::{Full, LinkQueue};
 use crate::types::Time;
 use crate::wire::datagram::{
     self, Body, Fragmentation, HEADER_BYTES, HELLO_BYTES, KEEPALIVE_BYTES, Keepalive, NACK_BYTES_MAX, SessionHeader,
 };
+use crate::wire::hello::Greeting;
 
 /// Fragments sent to one peer in a row.
 const FRAGMENTS_AT_ONCE: usize = 64;
-
-/// Unanswered hellos after which each one is followed by a fallback for a legacy node.
-const FALLBACK_AFTER: u32 = 2;
 
 /// Unanswered hellos after which a peer is reported as unreachable.
 const REPORT_AFTER: u32 = 4;
@@ -248,12 +245,9 @@ impl<C: Carrier> DatagramLink<C> {
         }
         let len_bytes = if is_short { fallback_bytes(wanted) } else { wanted };
         let at = SessionHeader { session: 0, number: 0, limit: state.window };
-        let fallback = (tries > FALLBACK_AFTER).then_some(Dialect::Legacy);
-        for dialect in [Dialect::Current].into_iter().chain(fallback) {
-            let greeting = dialect.hello(self.state.identity.hello(id).stating(self.state.registry.origin()));
-            let body = Body::Hello(self.state.offer(dialect.session(own), 0), greeting);
-            self.send_handshake(to, at, &body, len_bytes.max(HELLO_BYTES));
-        }
+        let greeting = Greeting::Hello(state.identity.hello(id).stating(state.registry.origin()));
+        let body = Body::Hello(state.offer(own, 0), greeting);
+        self.send_handshake(to, at, &body, len_bytes.max(HELLO_BYTES));
     }
 
     fn send_replies(&mut self) {
@@ -262,8 +256,8 @@ impl<C: Carrier> DatagramLink<C> {
             let state = &self.state;
             let at = SessionHeader { session, number: 0, limit: 0 };
             match kind {
-                ReplyKind::Welcome { own, got_bytes, dialect } => {
-                    let greeting = dialect.welcome(state.identity.welcome().stating(state.registry.origin()));
+                ReplyKind::Welcome { own, got_bytes } => {
+                    let greeting = Greeting::Welcome(state.identity.welcome().stating(state.registry.origin()));
                     let body = Body::Welcome(state.offer(own, got_bytes), greeting);
                     let at = SessionHeader { limit: state.window, ..at };
                     let len_bytes = got_bytes.min(state.datagram_bytes_max).max(HELLO_BYTES);

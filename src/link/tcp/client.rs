@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::HANDSHAKES_MAX;
 use super::stream::{BUFFER_BYTES, FramedStream, StreamError};
-use crate::compat::wire::LegacyClient;
 use crate::io::ClientId;
 use crate::limits::CLIENTS_MAX;
 use crate::types::{Access, StoreId, Time};
@@ -25,8 +24,6 @@ pub(super) struct TcpClient {
     pub(super) account: usize,
     /// The handshake has succeeded.
     pub(super) open: bool,
-    /// Present if the client is of the legacy release.
-    pub(super) legacy: Option<LegacyClient>,
     /// Identifies the client across its connections. 0 means unknown.
     pub(super) session: StoreId,
     /// Listed in the `TurnQueue`.

@@ -24,7 +24,6 @@ use super::{
     Acceptor, ConnectionSource, HANDSHAKES_MAX, HELLO_TIMEOUT, HandshakeResult, Identity, LISTENER_KEY,
     SecuredConnection, set_options,
 };
-use crate::compat::wire::{Dialect, LegacyClient};
 use crate::identity::{PeerRecords, PeerRegistry};
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
 use crate::limits::{CLIENT_BACKPRESSURE_BYTES, CLIENT_MEMORY_BYTES_MIN, CLIENT_OUTGOING_BYTES_MAX, CLIENTS_MAX};
@@ -170,10 +169,7 @@ impl ClientTransport for TcpClientTransport {
 
     fn send(&mut self, to: ClientId, parts: &[&[u8]]) {
         let Some(client) = self.client(to) else { return };
-        let sent = match &mut client.legacy {
-            None => client.stream.send(parts),
-            Some(legacy) => client.stream.send(&[&legacy.translate(parts)]),
-        };
+        let sent = client.stream.send(parts);
         let slot = slot_of(to);
         self.count_outgoing(slot);
         match sent {
@@ -343,7 +339,6 @@ impl TcpClientTransport {
             access,
             account: self.accounts.join(&principal),
             open: false,
-            legacy: None,
             session: StoreId(0),
             queued: false,
             stalled: false,
@@ -406,9 +401,6 @@ impl TcpClientTransport {
                     } else if kind == FrameKind::Request {
                         (client.deadline, client.received_at) = (Time::NEVER, self.now);
                         let bytes = client.stream.bytes(range.clone());
-                        if let Some(legacy) = &mut client.legacy {
-                            legacy.note_requests(bytes);
-                        }
                         let flow = sink(ClientEvent::Frame { from: client.id, bytes });
                         if flow == Flow::Retry && client.stream.is_closed() {
                             // The client no longer waits for a reply, and others need its place.
@@ -451,7 +443,7 @@ impl TcpClientTransport {
         };
         self.supersede(slot, &hello);
         let Some(client) = self.slots[slot].as_ref() else { return Ok(Flow::Continue) };
-        let (account, dialect) = (client.account, client.stream.dialect_of(&hello)?);
+        let account = client.account;
         let has_descriptor = client.stream.fd().as_raw_fd() < self.clients_below;
         let has_room = has_descriptor && self.opened < self.clients_max;
         let welcome = self.welcome(&hello);
@@ -476,10 +468,9 @@ impl TcpClientTransport {
             self.drop_client(slot, format_args!("{refusal}"));
             return Ok(Flow::Continue);
         }
-        let _ = client.stream.send(&[&dialect.welcome(welcome).encode()])?;
+        let _ = client.stream.send(&[&Greeting::Welcome(welcome).encode()])?;
         client.stream.establish();
         client.open = true;
-        client.legacy = (dialect == Dialect::Legacy).then(LegacyClient::default);
         client.session = hello.store;
         (client.deadline, client.received_at) = (Time::NEVER, self.now);
         self.handshaking -= 1;
@@ -498,7 +489,7 @@ impl TcpClientTransport {
 
     pub(super) fn welcome(&self, hello: &Hello) -> Welcome {
         let origin = self.registry.origin();
-        // An earlier client would keep a provisional id, and refuse the whole id later.
+        // A client of an earlier wire version would keep a provisional id, and refuse the whole id later.
         let is_earlier = hello.extensions.versions.wire_max < PROVISIONAL_SINCE;
         self.identity.welcome().stating(if is_earlier && origin.rival.is_none() { origin.settled() } else { origin })
     }

@@ -9,8 +9,6 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, ipproto, sock
 
 use super::stream::{FramedStream, StreamError};
 use super::{HELLO_TIMEOUT, set_options};
-use crate::compat::wire::{Dialect, to_legacy_peer};
-use crate::io::Full;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::link::dscp;
 use crate::os::fork;
@@ -50,7 +48,6 @@ pub(super) struct PeerConnection {
     /// Read in every poll. The reactor watches the connection only while the lane blocks.
     pub(super) eager: bool,
     pub(super) watches_writes: bool,
-    pub(super) dialect: Dialect,
 }
 
 impl PeerConnection {
@@ -67,36 +64,8 @@ impl PeerConnection {
     }
 
     /// Sends the hello of a dialled connection.
-    pub(super) fn send_hello(&mut self, hello: Hello, dialect: Dialect) -> Result<(), StreamError> {
-        self.dialect = dialect.unless_sealed(self.stream.is_sealed());
-        self.stream.send(&[&self.dialect.peer_hello(hello)]).map(drop)
-    }
-
-    /// Takes the dialect from a hello. Fails for a fallback that has reached a later build: its dialer begins again.
-    pub(super) fn adopt_dialect(&mut self, greeting: &Greeting) -> Result<(), StreamError> {
-        match (self.state, greeting) {
-            (Stage::AwaitsHello, Greeting::Hello(hello)) => self.dialect = self.stream.dialect_of(hello)?,
-            (Stage::AwaitsWelcome(_), Greeting::Welcome(welcome)) if !self.dialect.accepts(welcome) => {
-                return Err(StreamError::Failed(io::Error::other(
-                    "it closed a connection without answering the hello",
-                )));
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Sends a frame in the connection's dialect.
-    pub(super) fn send(&mut self, parts: &[&[u8]]) -> Result<Result<(), Full<()>>, StreamError> {
-        match self.dialect {
-            Dialect::Current => self.stream.send(parts),
-            Dialect::Legacy => self.stream.send(&[&to_legacy_peer(parts)]),
-        }
-    }
-
-    /// Whether the connection has ended as if a legacy node had read its hello.
-    pub(super) fn needs_fallback(&self, broken: &StreamError) -> bool {
-        self.dialect == Dialect::Current && !self.stream.is_sealed() && broken.by_peer()
+    pub(super) fn send_hello(&mut self, hello: Hello) -> Result<(), StreamError> {
+        self.stream.send(&[&Greeting::Hello(hello).encode()]).map(drop)
     }
 
     /// Reads the connection in every poll from now on.
@@ -180,7 +149,6 @@ pub(super) fn insert(
         error: None,
         eager: false,
         watches_writes: false,
-        dialect: Dialect::Current,
     });
     Ok(slot)
 }

@@ -17,7 +17,6 @@ use super::{
     rdma_handshakes, set_options,
 };
 use crate::address::{Address, Resolution, Resolver};
-use crate::compat::wire::Dialect;
 use crate::identity::PeerRegistry;
 use crate::io::{Full, LinkQueue, PeerEvent, PeerTransport};
 use crate::limits::VOTERS_MAX;
@@ -74,8 +73,6 @@ pub(super) struct TcpPeer {
     /// When to dial next. For a peer that dials, when to report that it has not.
     pub(super) redial_at: Time,
     redial_base: Duration,
-    /// Dialect of the next hello to this peer.
-    pub(super) next_dialect: Dialect,
     pub(super) reported_unreachable: bool,
     reported_error: Option<HelloError>,
     /// Number of connections established so far.
@@ -226,7 +223,7 @@ impl TcpLink {
     pub(super) fn send_frame(&mut self, to: NodeId, parts: &[&[u8]]) -> Option<Result<(), Full<()>>> {
         let slot = self.peers.iter().find(|peer| peer.id == to)?.up?;
         let connection = self.slots[slot].as_mut().filter(|connection| connection.error.is_none())?;
-        let sent = connection.send(parts);
+        let sent = connection.stream.send(parts);
         connection.watch_writes(&self.reactor);
         if sent.is_err() {
             self.unfinished = true;
@@ -251,9 +248,8 @@ impl TcpLink {
             if told && connection.is_connected()? {
                 (connection.stream.readable, connection.stream.writable) = (true, true);
                 connection.state = Stage::AwaitsWelcome(peer);
-                let peer = &mut self.peers[peer];
-                let hello = self.identity.hello(peer.id).stating(self.registry.origin());
-                connection.send_hello(hello, std::mem::take(&mut peer.next_dialect))?;
+                let hello = self.identity.hello(self.peers[peer].id).stating(self.registry.origin());
+                connection.send_hello(hello)?;
             } else if now < connection.deadline {
                 return Ok(());
             }
@@ -287,16 +283,12 @@ impl TcpLink {
                         Stage::Up(peer) if kind.is_for_lane() => {
                             self.counters.frames_in += 1;
                             self.counters.bytes_in += range.len() as u64;
-                            let bytes = connection.dialect.read_peer_frame(connection.stream.bytes(range));
-                            sink(PeerEvent::Frame { from: self.peers[peer].id, bytes: &bytes });
+                            sink(PeerEvent::Frame { from: self.peers[peer].id, bytes: connection.stream.bytes(range) });
                         }
                         Stage::Up(peer) if kind == FrameKind::RdmaHandshake => {
                             // The RDMA link fetches it after this poll.
                             self.unfinished = true;
                             let (from, frame) = (self.peers[peer].id, connection.stream.bytes(range));
-                            if connection.dialect.is_peer_mark(frame, self.identity.lane) {
-                                return Err(StreamError::Closed);
-                            }
                             rdma_handshakes::receive(&mut self.rdma_handshakes, from, frame)?;
                         }
                         _ => {
@@ -324,12 +316,17 @@ impl TcpLink {
         sink: &mut impl FnMut(PeerEvent<'_>),
     ) -> Result<(), StreamError> {
         let Some(connection) = self.slots[slot].as_mut() else { return Ok(()) };
-        connection.adopt_dialect(&greeting)?;
-        let (dialect, address) = (connection.dialect, connection.address);
+        let address = connection.address;
         match (connection.state, greeting) {
+            // A frame that follows the hello marks a repetition by 0.1.3. Its next attempt states its versions again.
+            (Stage::AwaitsHello, Greeting::Hello(hello))
+                if hello.has_first_version() && connection.stream.is_mid_frame() =>
+            {
+                return Err(StreamError::Closed);
+            }
             (Stage::AwaitsHello, Greeting::Hello(hello)) => match self.admit(&hello) {
                 Ok(peer) => {
-                    let welcome = dialect.welcome(self.welcome()).encode();
+                    let welcome = Greeting::Welcome(self.welcome()).encode();
                     if let Some(connection) = self.slots[slot].as_mut() {
                         let _ = connection.stream.send(&[&welcome])?;
                     }
@@ -447,10 +444,6 @@ impl TcpLink {
             Stage::Up(peer) => {
                 let id = self.peers[peer].id;
                 self.reporter.log(now, format_args!("connection with node {id} at {address} ended: {broken}"));
-            }
-            Stage::AwaitsWelcome(peer) if connection.needs_fallback(&broken) => {
-                remove(&mut self.slots, &self.reactor, slot);
-                (self.peers[peer].dialing, self.peers[peer].next_dialect) = (None, Dialect::Legacy);
             }
             // A TLS alert is shorter than the header of a frame.
             Stage::AwaitsWelcome(peer)
@@ -575,7 +568,6 @@ impl TcpPeer {
             dialing: None,
             redial_at: Time(0),
             redial_base: REDIAL_MIN,
-            next_dialect: Dialect::Current,
             reported_unreachable: false,
             reported_error: None,
             connections: 0,

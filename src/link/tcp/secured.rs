@@ -164,9 +164,8 @@ impl TcpLink {
             Ok(slot) => {
                 self.peers[place].dialing = Some(slot);
                 let hello = self.hello(peer);
-                let dialect = std::mem::take(&mut self.peers[place].next_dialect);
                 if let Some(connection) = &mut self.slots[slot] {
-                    connection.error = connection.send_hello(hello, dialect).err();
+                    connection.error = connection.send_hello(hello).err();
                 }
             }
             Err(error) => self.on_dial_error(now, place, &error),

@@ -18,13 +18,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{RecvFlags, SendAncillaryBuffer, SendFlags, recv, send, sendmsg};
 
-use crate::compat::wire::Dialect;
 use crate::io::Full;
 use crate::limits::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::os::reactor::Ready;
 use crate::wire::DecodeError;
 use crate::wire::frame::{self, FrameKind};
-use crate::wire::hello::{GREETING_BYTES, Hello};
+use crate::wire::hello::GREETING_BYTES;
 use crate::wire::seal::{FrameKeys, Withdrawal};
 
 /// Receive buffer of a connection before its hello.
@@ -158,12 +157,6 @@ impl FramedStream {
     /// Returns the signal of that withdrawal.
     pub(super) fn withdrawal(&self) -> Option<Withdrawal> {
         self.keys.as_ref()?.withdrawal()
-    }
-
-    /// Returns the dialect of the hello that was just read. Fails for a fallback, whose mark follows the hello.
-    pub(super) fn dialect_of(&self, hello: &Hello) -> Result<Dialect, StreamError> {
-        let dialect = Dialect::of(&hello.extensions).unless_sealed(self.is_sealed());
-        if dialect == Dialect::Legacy && self.is_mid_frame() { Err(StreamError::Closed) } else { Ok(dialect) }
     }
 
     pub(super) fn socket(&self) -> &TcpStream {

@@ -1,7 +1,6 @@
-//! Fuzzes the decoder of every kind of frame, and the translation for the legacy release.
+//! Fuzzes the decoder of every kind of frame.
 
 use super::{TargetParts, any_message};
-use crate::compat::wire::{Dialect, LegacyClient, to_legacy_peer};
 use crate::limits::FRAME_HEADER_BYTES;
 use crate::log::record;
 use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp, crc32c, crc32c_append};
@@ -14,10 +13,6 @@ use crate::wire::{
 pub(super) const PARTS: TargetParts =
     TargetParts { samples, repair: reseal, attempt: |input| try_frame(input).is_ok() };
 
-/// The read that a legacy client waits for.
-const LEGACY_READ: Request<'_> =
-    Request::Read { request: 3, shard: ShardId(0), from: Index(1), bytes_max: 1, wait: true };
-
 fn frame_of(kind: FrameKind, row: &[u8; 64]) -> Vec<u8> {
     let mut frame = FrameBuilder::new(kind);
     frame.push(row, 0);
@@ -26,7 +21,8 @@ fn frame_of(kind: FrameKind, row: &[u8; 64]) -> Vec<u8> {
 
 fn samples() -> Vec<Vec<u8>> {
     let messages = (0..9).map(|kind| peer::encode(ShardId(1), &any_message(kind, |at| u64::from(at != 8)), 0));
-    let read = frame_of(FrameKind::Request, &LEGACY_READ.encode());
+    let read = Request::Read { request: 3, shard: ShardId(0), from: Index(1), bytes_max: 1, wait: true };
+    let read = frame_of(FrameKind::Request, &read.encode());
     let reply = frame_of(FrameKind::Reply, &Reply::GoAway.encode(0));
     messages.map(|row| frame_of(FrameKind::Peer, &row)).chain([read, reply, writer_frame()]).collect()
 }
@@ -82,18 +78,13 @@ fn try_frame(input: &[u8]) -> Result<(), DecodeError> {
                 assert_eq!(peer::encode(shard, &message, records.len()), *row);
                 let _ = record::check_append(records, shard, Index(1));
             }
-            assert!(peer::decode(&Dialect::Legacy.read_peer_frame(&to_legacy_peer(&[input]))).is_ok());
         }
         FrameKind::Request => {
-            LegacyClient::default().note_requests(input);
             assert!(client::decode_requests(input)?.map(|request| request.encode()).eq(table.iter().copied()));
         }
         FrameKind::Reply => {
             assert_eq!(client::for_each_reply(input, |_| {}).is_ok(), client::decode_replies(input).is_ok());
             assert!(client::decode_replies(input)?.map(try_reply).eq(table.iter().copied()));
-            let mut legacy = LegacyClient::default();
-            legacy.note_requests(&frame_of(FrameKind::Request, &LEGACY_READ.encode()));
-            assert!(client::decode_replies(&legacy.translate(&[input])).is_ok());
         }
         FrameKind::RdmaHandshake => assert_eq!(rdma_handshake::RdmaHandshake::decode(input)?.encode(), input),
         FrameKind::PieceRequest => assert_eq!(checkpoint::PieceRequest::decode(input)?.encode(), input),

@@ -2,8 +2,8 @@
 
 mod flow;
 mod hostile;
-mod legacy;
 mod loans;
 pub(in crate::link) mod net;
 mod repeats;
 mod sessions;
+mod versions;

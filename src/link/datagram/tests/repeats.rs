@@ -2,8 +2,7 @@
 
 use super::super::repeats::{REQUESTS_MAX, SentCopies, TAIL_PROBES_MAX};
 use super::net::*;
-use crate::wire::datagram::{self, Body, Keepalive, REPEATS_SINCE};
-use crate::wire::hello::Greeting;
+use crate::wire::datagram::{self, Body, Keepalive};
 
 const ROUND_TRIP: u64 = 50 * US;
 
@@ -141,29 +140,6 @@ fn reliable_carrier_gets_no_tail_probe() {
     assert!(world.send(0, 1, &frame(1, 600)));
     world.advance(10 * MS);
     assert_eq!(world.counters(0).tail_probes, 0);
-}
-
-/// An earlier release reports a request as malformed.
-#[test]
-fn earlier_release_gets_no_request() {
-    let mut world = World::<false>::new(2, 31, CALM);
-    lose_next(&mut world, |_| true);
-    let mut sent = world.net.borrow().tapped.as_ref().unwrap()[0].clone();
-    let Ok((header, Body::Hello(offer, Greeting::Hello(mut hello)))) = datagram::decode(&sent.bytes) else {
-        panic!("a session begins with a hello");
-    };
-    hello.extensions.versions.wire_max = REPEATS_SINCE - 1;
-    let body = Body::Hello(offer, Greeting::Hello(hello));
-    sent.bytes[..datagram::HEADER_BYTES].copy_from_slice(&datagram::encode_header(header, &body));
-    datagram::encode_body(&body, &mut sent.bytes[datagram::HEADER_BYTES..]);
-    world.net.borrow_mut().deliver(sent);
-    world.meet();
-    lose(&mut world, &frame(1, 600));
-    world.advance(50 * MS);
-    assert_eq!(world.counters(1).lost, 1);
-    for sent in world.net.borrow().tapped.iter().flatten().filter(|sent| sent.from == address(1)) {
-        assert!(!matches!(datagram::decode(&sent.bytes), Ok((_, Body::Keepalive(it))) if it.reserved != 0));
-    }
 }
 
 #[test]

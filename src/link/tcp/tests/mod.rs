@@ -2,9 +2,9 @@
 
 mod client_limits;
 mod clients;
-mod legacy;
 mod lifelines;
 mod peers;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
