@@ -956,8 +956,7 @@ plimsoll_status plimsoll_takeover_leading(const struct plimsoll_takeover *takeov
 // Waits until the tables hold every record that any engine had applied or reported as safe before this call. A
 // read-only transaction that begins after PLIMSOLL_OK is linearizable, on the leader and on a follower. Writes nothing
 // and trusts no clock; concurrent callers share a round trip. PLIMSOLL_BUSY: not confirmed within `timeout_us`.
-// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REFUSED_VERSION: the node is of an earlier release.
-// PLIMSOLL_REENTERED: the call is in a callback.
+// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REENTERED: the call is in a callback.
 plimsoll_status plimsoll_takeover_confirm_read(const struct plimsoll_takeover *takeover,
                                                uint64_t timeout_us);
 
@@ -1040,8 +1039,7 @@ plimsoll_status plimsoll_takeover_begin_read(const struct plimsoll_takeover *tak
 // Returns at once whether a read is confirmed. On PLIMSOLL_OK, a read-only transaction that begins now is
 // linearizable, and `*applied` is the stamp up to which the records are applied. PLIMSOLL_BUSY: the read is not
 // confirmed yet, which lasts for as long as no leader with a majority answers. PLIMSOLL_ENDED: the takeover has ended.
-// PLIMSOLL_REFUSED_VERSION: the node is of an earlier release. PLIMSOLL_BAD_ARGUMENT: this takeover has not issued the
-// ticket.
+// PLIMSOLL_BAD_ARGUMENT: this takeover has not issued the ticket.
 plimsoll_status plimsoll_takeover_poll_read(const struct plimsoll_takeover *takeover,
                                             struct plimsoll_read_ticket ticket,
                                             struct plimsoll_stamp *applied);

@@ -8,12 +8,10 @@
 //! 4. **Cut.** Outside of a tenure, a node cuts the epoch in its streams if the epoch was used or is closing.
 //!
 //! The nodes bring shard 0 to an engine that can lead, and know the engines from their leases: see [`super::lease`].
-//! Nodes of an earlier release do not. An engine then fetches the leaderships itself: see [`super::fetch`].
 
 use super::applier::TakeoverState;
 use super::brake::SubmitBrake;
 use super::digests::RoundClock;
-use super::fetch::LeadershipFetch;
 use super::lease::Lease;
 use super::ledger::{ApplierTask, Ledger};
 use super::options::LeadershipOptions;
@@ -24,9 +22,6 @@ use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
 use crate::watermark::hints::TableStanding;
 use crate::wire::client::{LeaseAnswer, LeaseRequest, Outcome, Reply, StreamRequest, StreamStatus};
 use crate::wire::engine::{EngineNote, EngineState, padded, trimmed};
-
-/// The patience doubles after each fetch that has brought no leader, at most this many times.
-const DOUBLINGS_MAX: u32 = 4;
 
 /// An event that the program's log must show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,8 +49,6 @@ pub(crate) enum LeadershipRequest {
     Declare(u32),
     /// A transfer, for the own node. The reply is an outcome.
     Transfer(ShardId, NodeId),
-    /// The status of a shard on the own node.
-    Status(ShardId),
     /// The status of a shard on the own node, with the use of its lane's whole log.
     LaneStatus(ShardId),
     /// A subscription to a stream on the own node, which reports each move of the watermark at once.
@@ -68,10 +61,6 @@ pub(crate) enum LeadershipRequest {
     Confirm(ShardId, u64),
     /// A line for the log.
     Report(TakeoverNotice),
-    /// The commit index of every stream, from its leader. [`Leadership::on_indexes`] must get the answer.
-    AskIndexes,
-    /// The transfer of every stream to the own node, beginning with stream 0. Needs no answer.
-    Fetch,
 }
 
 /// A stream as the own node has reported it.
@@ -117,15 +106,10 @@ pub(crate) struct Leadership {
     /// The round that shows whether the engine has caught up, and when it was requested.
     probe: Option<(u64, Time)>,
     rejection: Option<TakeoverNotice>,
-    fetch: LeadershipFetch,
     /// The number of streams, from 0, that are known to be registered.
     registered: u32,
     /// Until this time, only the first leader leads.
     first_leader_until: Time,
-    /// The last time at which an engine was leading, or shard 0 got a leader.
-    led_at: Time,
-    /// The number of fetches since an engine was leading.
-    fetches: u32,
     next_tick: Time,
     next_status: Time,
     /// Whether the node reports each move of the watermark. `None` before the subscriptions.
@@ -170,11 +154,8 @@ impl Leadership {
             next_round: now,
             probe: None,
             rejection: None,
-            fetch: LeadershipFetch::default(),
             registered: 0,
             first_leader_until: now.plus(options.first_leader_wait),
-            led_at: now,
-            fetches: 0,
             next_tick: now,
             next_status: now,
             follows_watermark: None,
@@ -216,11 +197,6 @@ impl Leadership {
         }
     }
 
-    /// Handles the answer to [`LeadershipRequest::AskIndexes`]. `None`: a leader has not answered.
-    pub(crate) fn on_indexes(&mut self, now: Time, indexes: Option<Vec<Index>>) {
-        self.fetch.on_indexes(now.plus(self.options.long_pause()), indexes);
-    }
-
     /// The body of the last [`LeadershipRequest::Lease`].
     pub(crate) fn lease_report(&self) -> &[u8] {
         trimmed(&self.lease.report)
@@ -251,7 +227,6 @@ impl Leadership {
             self.views[stream].retry_at = now;
         }
         if stream == 0 && known.is_none_or(|known| known.leader != status.leader) {
-            self.led_at = now;
             self.views.iter_mut().for_each(|view| view.retry_at = now);
         }
     }
@@ -301,18 +276,17 @@ impl Leadership {
         ledger.leader = self.leader();
         ledger.log_used_permille = self.views.iter().map(|view| view.log_used_permille).max().unwrap_or(0);
         self.update_stage(now, ledger, &state.streams);
+        ledger.wants_lead &= ledger.granted.is_none();
         let submitted = ledger.granted.map(|epoch| state.streams.mark(now, epoch));
         self.brake.step(submitted, &self.options, ledger, &state.allowance);
         self.subscribe(ledger, requests);
         self.watermark = ledger.watermark;
-        if ledger.has_leases {
-            self.confirm_reads(now, ledger, requests);
-            let applied = ledger.applied().filter(|_| ledger.has_advice && self.lease.lag.has_caught_up());
-            self.rounds.step(now, &self.options, &mut ledger.audit, applied, ledger.watermark);
-            if let Some(lease) = self.lease.renew(now, &self.options, self.note(now, ledger), ledger) {
-                self.lease.update_report(now, ledger, state, self.brake.slow_spares());
-                requests.push(LeadershipRequest::Lease(lease));
-            }
+        self.confirm_reads(now, ledger, requests);
+        let applied = ledger.applied().filter(|_| self.lease.lag.has_caught_up());
+        self.rounds.step(now, &self.options, &mut ledger.audit, applied, ledger.watermark);
+        if let Some(lease) = self.lease.renew(now, &self.options, self.note(now, ledger), ledger) {
+            self.lease.update_report(now, ledger, state, self.brake.slow_spares());
+            requests.push(LeadershipRequest::Lease(lease));
         }
         if self.stage == TenureStage::Following {
             for stream in 0..self.views.len() {
@@ -324,20 +298,17 @@ impl Leadership {
                 }
             }
         }
-        self.fetch_if_wanted(now, ledger, requests);
         if now >= self.next_status {
             self.next_status = now.plus(self.options.long_pause());
-            self.ask_statuses(ledger, requests);
+            self.ask_statuses(requests);
         }
     }
 
-    /// Asks for the use of the logs. A node of an earlier release reports it only for each stream.
-    fn ask_statuses(&mut self, ledger: &Ledger, requests: &mut Vec<LeadershipRequest>) {
-        let asked = if ledger.has_leases { self.options.lanes } else { self.options.streams };
-        let request = if ledger.has_leases { LeadershipRequest::LaneStatus } else { LeadershipRequest::Status };
-        for (stream, view) in (0..asked).zip(&mut self.views) {
+    /// Asks for the use of each lane's log.
+    fn ask_statuses(&mut self, requests: &mut Vec<LeadershipRequest>) {
+        for (stream, view) in (0..self.options.lanes).zip(&mut self.views) {
             if !core::mem::replace(&mut view.awaits_status, true) {
-                requests.push(request(ShardId(stream)));
+                requests.push(LeadershipRequest::LaneStatus(ShardId(stream)));
             }
         }
     }
@@ -346,7 +317,7 @@ impl Leadership {
     fn subscribe(&mut self, ledger: &Ledger, requests: &mut Vec<LeadershipRequest>) {
         let LeadershipOptions { streams, lanes, .. } = self.options;
         let is_ending = matches!(self.stage, TenureStage::Ending(..));
-        let is_wanted = ledger.wants_log_fates || ledger.is_stopping || is_ending || !ledger.has_leases;
+        let is_wanted = ledger.wants_log_fates || ledger.is_stopping || is_ending;
         let changed = match self.follows_watermark.replace(is_wanted) {
             None => streams,
             Some(follows) if follows != is_wanted => lanes,
@@ -354,8 +325,7 @@ impl Leadership {
         };
         self.awaits_watermark = self.views[0].status.is_some();
         requests.extend((0..changed).map(|stream| {
-            let is_quiet = ledger.has_leases && (stream >= lanes || !is_wanted);
-            if is_quiet {
+            if stream >= lanes || !is_wanted {
                 LeadershipRequest::FollowQuietly(ShardId(stream))
             } else {
                 LeadershipRequest::Follow(ShardId(stream))
@@ -402,8 +372,7 @@ impl Leadership {
             ledger.caught_up_until = now.plus(patience);
         }
         // The node's own watermark does not tell that one of its lanes lags.
-        ledger.wants_probe |=
-            ledger.wants_lead && ledger.has_leases && ledger.granted.is_none() && now >= ledger.caught_up_until;
+        ledger.wants_probe |= ledger.wants_lead && now >= ledger.caught_up_until;
         let is_expiring = ledger.keeps_probing && now.plus(patience / 2) >= ledger.caught_up_until;
         if (ledger.wants_probe || is_expiring && ledger.granted.is_none()) && self.probe.is_none() {
             self.probe = Some((ledger.reads.request(), now));
@@ -413,8 +382,7 @@ impl Leadership {
         {
             requests.push(LeadershipRequest::Confirm(ShardId(0), self.options.first_token + round));
         }
-        let hindmost = ledger.hindmost.filter(|_| ledger.has_advice);
-        if let Some((stream, round)) = ledger.reads.begin_detour(now, self.options.long_pause(), hindmost) {
+        if let Some((stream, round)) = ledger.reads.begin_detour(now, self.options.long_pause(), ledger.hindmost) {
             requests.push(LeadershipRequest::Confirm(stream, self.options.first_token + round));
         }
     }
@@ -427,19 +395,19 @@ impl Leadership {
         EngineNote {
             state,
             may_lead: may_lead && !ledger.must_follow() && self.first_leader(now).is_none_or(|first| first == node),
-            wants_lead: ledger.wants_lead && ledger.granted.is_none() && now < ledger.caught_up_until,
+            wants_lead: ledger.wants_lead && now < ledger.caught_up_until,
             saves: ledger.saves && is_working && ledger.audit.standing == TableStanding::Sound,
             awaits_turn: ledger.awaits_turn && is_working,
             is_saving: ledger.task == ApplierTask::Saving,
             wants_copy: self.has_diverged || ledger.has_blocking_save && ledger.is_home(node),
-            has_lagged: ledger.has_advice && self.lease.lag.has_lagged(),
-            is_crawling: ledger.has_advice && self.lease.lag.is_crawling(),
+            has_lagged: self.lease.lag.has_lagged(),
+            is_crawling: self.lease.lag.is_crawling(),
             is_braking: self.brake.is_braking(now),
             has_impaired_lane: false,
-            fails_digests: ledger.has_advice && ledger.audit.has_failed,
-            has_diverged: ledger.has_advice && self.has_diverged,
-            is_disputed: ledger.has_advice && ledger.audit.is_disputed(),
-            is_changing_over: ledger.has_advice && state == EngineState::Leading && ledger.board.leading().is_none(),
+            fails_digests: ledger.audit.has_failed,
+            has_diverged: self.has_diverged,
+            is_disputed: ledger.audit.is_disputed(),
+            is_changing_over: state == EngineState::Leading && ledger.board.leading().is_none(),
         }
     }
 
@@ -551,32 +519,5 @@ impl Leadership {
     /// The only node that may lead, while no engine has ever led.
     fn first_leader(&self, now: Time) -> Option<NodeId> {
         self.options.first_leader.filter(|_| now < self.first_leader_until)
-    }
-
-    fn fetch_if_wanted(&mut self, now: Time, ledger: &mut Ledger, requests: &mut Vec<LeadershipRequest>) {
-        let LeadershipOptions { node, may_lead, patience, .. } = self.options;
-        if self.views[0].status.is_some_and(|status| status.open && !status.closing && status.stands_at >= CLAIM) {
-            self.led_at = now;
-            self.fetches = 0;
-        }
-        ledger.wants_lead &= ledger.granted.is_none();
-        // The leader of shard 0 comes first. The other nodes take turns.
-        let turn = if self.leader() == Some(node) { patience / 4 } else { patience + patience / 4 * (node.0 % 8) };
-        let is_vacant = now.since(self.led_at) >= turn * (1 << self.fetches.min(DOUBLINGS_MAX));
-        let leads_all = self.views.iter().all(|view| view.status.is_some_and(|status| status.role == Role::Leader));
-        let is_wanted = (ledger.wants_lead || is_vacant)
-            && ledger.has_earlier_node()
-            && may_lead
-            && !leads_all
-            && !ledger.must_follow()
-            && ledger.applied().is_some()
-            && self.leader().is_some()
-            && self.first_leader(now).is_none_or(|first| first == node);
-        let request = self.fetch.step(now, is_wanted, ledger, patience);
-        if request == Some(LeadershipRequest::Fetch) {
-            self.led_at = now;
-            self.fetches += 1;
-        }
-        requests.extend(request);
     }
 }

@@ -137,13 +137,12 @@ impl Lease {
         state: &TakeoverState<impl StreamPort>,
         slow_spares: NodeSet,
     ) {
-        let report = LeaseReport {
+        self.report = LeaseReport {
             pace: PaceReport { progress: self.progress(ledger, &state.progress), slow_spares },
             resync: ledger.resync_receipt,
             figures: self.meter.measure(now, ledger, &state.progress, &state.latencies),
             card: EngineCard { round: ledger.audit.round, digest: ledger.audit.own, address: ledger.address },
         };
-        self.report = if ledger.has_advice { report } else { LeaseReport::default() };
     }
 
     /// Returns the engine's place and speed.
@@ -177,18 +176,17 @@ impl Lease {
         note: EngineNote,
         ledger: &Ledger,
     ) -> Option<LeaseRequest> {
-        let saves = if ledger.has_advice { ledger.save_report } else { SaveReport::default() };
+        let saves = ledger.save_report;
         if (self.sent == Some((note, saves)) && now < self.renew_at) || self.unanswered == UNANSWERED_MAX {
             return None;
         }
         self.sent = Some((note, saves));
         self.unanswered += 1;
         self.renew_at = now.plus(options.long_pause().min(options.timeout / 4));
-        let stream_shards = if ledger.has_advice { options.streams } else { 0 };
         Some(LeaseRequest {
             note,
             saves,
-            stream_shards,
+            stream_shards: options.streams,
             timeout: options.timeout,
             patience: options.patience,
             is_lifeline: false,

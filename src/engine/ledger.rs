@@ -47,10 +47,6 @@ pub(crate) struct Ledger {
     pub(crate) reads: ReadRounds,
     /// All engines, as the node has last reported them.
     pub(crate) engines: EngineSurvey,
-    /// Whether the node knows leases and confirms reads. A node of an earlier release does not.
-    pub(crate) has_leases: bool,
-    /// Whether the node takes reports on checkpoints and on progress, and confirms reads of every stream.
-    pub(crate) has_advice: bool,
     pub(crate) advice: SaveAdvice,
     pub(crate) spares: SpareTable,
     pub(crate) save_report: SaveReport,
@@ -163,11 +159,6 @@ impl Ledger {
         self.granted.is_some() || (self.leader == Some(node) && self.engines.eligible.contains(node))
     }
 
-    /// Whether the own node or a connected peer is of a release without leases.
-    pub(crate) fn has_earlier_node(&self) -> bool {
-        !self.has_leases || !self.engines.unknown.is_empty()
-    }
-
     /// Whether the engine must neither lead nor begin to lead.
     pub(crate) fn must_follow(&self) -> bool {
         self.is_stopping || self.audit.has_diverged()
@@ -273,7 +264,6 @@ impl Ledger {
             logged: self.board.tenures().next().map(|(_, tenure)| Stamp::new(tenure.epoch, tenure.safe)),
             verdicts: self.verdicts,
             confirmed: self.reads.confirmed(),
-            has_leases: self.has_leases,
             leading: self.board.leading(),
             leader: self.leader,
             has_failed: self.has_failed,

@@ -27,7 +27,6 @@
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // lag.rs         the engine's lag and speed, and the time at which a leader yields
 // brake.rs       slowing a leader down, so that a spare stays near
-// fetch.rs       fetching the leaderships from nodes of an earlier release
 // reads.rs       confirmed reads
 // applier.rs     the order of the callbacks
 // origins.rs     the choice between durable tables, checkpoints and the whole log
@@ -54,7 +53,6 @@ pub(crate) mod bundles;
 mod digests;
 mod error;
 pub(crate) mod fates;
-pub(crate) mod fetch;
 mod figures;
 mod lag;
 mod latency;

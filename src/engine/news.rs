@@ -11,7 +11,6 @@ pub(super) struct LedgerView {
     /// The number of changes of fates other than the progress of the last tenure.
     pub(super) verdicts: u64,
     pub(super) confirmed: u64,
-    pub(super) has_leases: bool,
     pub(super) leading: Option<Epoch>,
     pub(super) leader: Option<NodeId>,
     pub(super) has_failed: bool,
@@ -72,7 +71,7 @@ impl LedgerView {
         let end_of_own = self.logged.map(|logged| Stamp::epoch_end(logged.epoch));
         let applied = DecidedRecords::between(before.applied.min(end_of_own), self.applied.min(end_of_own));
         let logged = DecidedRecords::between(before.logged, self.logged);
-        let reads = |view: &LedgerView| (view.confirmed, view.applied.is_some(), view.has_leases);
+        let reads = |view: &LedgerView| (view.confirmed, view.applied.is_some());
         LedgerNews {
             fates: if has_verdict { DecidedRecords::Any } else { applied },
             log_fates: if has_verdict { DecidedRecords::Any } else { logged },

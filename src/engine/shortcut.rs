@@ -58,11 +58,8 @@ impl Shortcut {
     /// Pushes the engine's committed entries into the replay queue, and decides which streams are read. Call it after
     /// the readers have pushed what they have received, and before they request more.
     pub(crate) fn feed(&mut self, now: Time, state: &TakeoverState<impl StreamPort>, readers: &mut impl StreamReaders) {
-        let ledger = lock(&state.ledger);
-        let (is_leading, has_leases) = (ledger.granted.is_some(), ledger.has_leases);
-        drop(ledger);
-        // A node of an earlier release cannot end a subscription, and sends the watermark before the outcomes.
-        let watermark = readers.follow_watermark(is_leading && has_leases);
+        let is_leading = lock(&state.ledger).granted.is_some();
+        let watermark = readers.follow_watermark(is_leading);
         match &state.streams {
             SubmitPath::Streams(streams) if is_leading => {
                 streams.take_committed(|entry| watermark.is_none() || self.push(now, entry, readers));

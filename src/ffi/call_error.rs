@@ -128,6 +128,7 @@ impl From<AttachError> for CallError {
                 AttachRejection::Version => Status::RefusedVersion,
                 AttachRejection::User { .. } => Status::RefusedUser,
             },
+            _ if error.is_outdated_node() => Status::RefusedVersion,
             AttachError::System { .. } => Status::Unreachable,
         };
         CallError::with_message(status, &error)

@@ -110,7 +110,6 @@ impl From<ConfirmError> for CallError {
         let status = match error {
             ConfirmError::TimedOut => Status::Busy,
             ConfirmError::Ended => Status::Ended,
-            ConfirmError::EarlierNode => Status::RefusedVersion,
             ConfirmError::ForeignTicket => Status::BadArgument,
         };
         CallError::with_message(status, &error)
@@ -451,8 +450,7 @@ pub unsafe extern "C" fn plimsoll_takeover_leading(
 /// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A
 /// read-only transaction that begins after PLIMSOLL_OK is linearizable, on the leader and on a follower. Writes nothing
 /// and trusts no clock; concurrent callers share a round trip. PLIMSOLL_BUSY: not confirmed within `timeout_us`.
-/// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REFUSED_VERSION: the node is of an earlier release.
-/// PLIMSOLL_REENTERED: the call is in a callback.
+/// PLIMSOLL_ENDED: the takeover has ended. PLIMSOLL_REENTERED: the call is in a callback.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_confirm_read(takeover: *const TakeoverHandle, timeout_us: u64) -> Status {
     ffi_call(|| {

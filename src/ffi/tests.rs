@@ -74,8 +74,7 @@ fn times_for_slow_engines_can_be_set_turned_off_or_left_alone() {
     use crate::types::{ClusterId, NodeId};
 
     for (given, expected) in [([0, 300], [Some(5000), Some(300)]), ([u32::MAX, 0], [None, Some(10_000)])] {
-        let client = crate::client::ClientOptions::new(ClusterId(1), Vec::new());
-        let mut options = TakeoverOptions::new(NodeTarget::Socket("socket".into()), NodeId(1), 1, client);
+        let mut options = TakeoverOptions::new(NodeTarget::Socket("socket".into()), ClusterId(1), NodeId(1), 1);
         let [spare_within_ms, yield_after_ms] = given;
         super::TakeoverTimeouts { spare_within_ms, yield_after_ms, ..Default::default() }.apply_to(&mut options);
         assert_eq!([options.spare_within, options.yield_after].map(|time| time.map(|it| it.as_millis())), expected);

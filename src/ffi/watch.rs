@@ -108,8 +108,7 @@ pub unsafe extern "C" fn plimsoll_takeover_begin_read(
 /// Returns at once whether a read is confirmed. On PLIMSOLL_OK, a read-only transaction that begins now is
 /// linearizable, and `*applied` is the stamp up to which the records are applied. PLIMSOLL_BUSY: the read is not
 /// confirmed yet, which lasts for as long as no leader with a majority answers. PLIMSOLL_ENDED: the takeover has ended.
-/// PLIMSOLL_REFUSED_VERSION: the node is of an earlier release. PLIMSOLL_BAD_ARGUMENT: this takeover has not issued the
-/// ticket.
+/// PLIMSOLL_BAD_ARGUMENT: this takeover has not issued the ticket.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_poll_read(
     takeover: *const TakeoverHandle,

@@ -26,5 +26,9 @@ impl Config {
 }
 
 fn options(config: &Config, target: NodeTarget) -> TakeoverOptions {
-    TakeoverOptions::of_node(target, &settings_of(config), config.client_options())
+    TakeoverOptions::of_node(
+        target,
+        &settings_of(config),
+        config.members.iter().map(|member| member.node_id()).collect(),
+    )
 }

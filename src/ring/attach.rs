@@ -67,7 +67,24 @@ pub enum AttachError {
     },
 }
 
+/// The cause of an [`AttachError`] for a node that this library cannot work with.
+#[derive(Debug, thiserror::Error)]
+#[error("the node runs a release before 0.1.3; upgrade the node to 0.1.3, then to this release")]
+struct OutdatedNode;
+
 impl AttachError {
+    /// Returns the error for a node of a release before 0.1.3.
+    pub(crate) fn outdated_node(socket: &Path) -> AttachError {
+        let error = io::Error::new(io::ErrorKind::Unsupported, OutdatedNode);
+        AttachError::System { action: format!("cannot attach at {}", socket.display()), error }
+    }
+
+    /// Whether the node runs a release before 0.1.3.
+    pub(crate) fn is_outdated_node(&self) -> bool {
+        let AttachError::System { error, .. } = self else { return false };
+        error.get_ref().is_some_and(|cause| cause.is::<OutdatedNode>())
+    }
+
     /// Wraps the error of [`ForkGeneration::check`].
     pub(crate) fn inherited(error: io::Error) -> AttachError {
         AttachError::System { action: "cannot attach".to_owned(), error }

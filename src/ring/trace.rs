@@ -1,7 +1,7 @@
 //! The stamps that an engine is applying, in the control words of an attachment.
 //!
 //! The lane reads them once, after the attachment has ended. So it learns where a process has crashed, without a signal
-//! handler or a message. An engine of an earlier release leaves zeros, and a node of an earlier release reads nothing.
+//! handler or a message.
 
 use alloc::sync::Arc;
 use core::sync::atomic::Ordering::Relaxed;

@@ -177,7 +177,7 @@ impl Simulator {
             event if self.stores.handles(&event) => self.stores.on_event(&self.env, event),
             event if self.writers.handles(&event) => self.writers.on_event(&mut self.env.borrow_mut(), event),
             event if self.takeovers.handles(&event) => {
-                self.takeovers.on_event(&mut self.env.borrow_mut(), &mut self.clients, event);
+                self.takeovers.on_event(&mut self.env.borrow_mut(), event);
             }
             event => {
                 let mut env = self.env.borrow_mut();

@@ -39,9 +39,6 @@ const VERSION: u32 = 1;
 /// The packet that asks for the id of the node's data directory.
 pub(crate) const DIRECTORY_QUESTION: &[u8] = b"PLD1";
 
-/// The first wire version with the [`DIRECTORY_QUESTION`].
-pub(crate) const DIRECTORY_QUESTION_SINCE: u8 = 7;
-
 /// Length of a hello.
 pub const HELLO_BYTES: usize = 64;
 

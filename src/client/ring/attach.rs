@@ -29,6 +29,9 @@ use crate::wire::node_settings::SETTINGS_QUESTION;
 /// Room for the settings, and for the longest addresses of all members.
 const SETTINGS_BYTES_MAX: usize = 32 << 10;
 
+/// The wire version of release 0.1.3. The library relies on all requests of that version.
+const NODE_WIRE_MIN: u8 = 7;
+
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -73,7 +76,12 @@ impl AttachTarget {
                     action: format!("cannot attach at {}; is a node with this engine.socket running?", path.display()),
                     error,
                 };
-                attach_over_socket(path, options).map_err(failed)?.map_err(AttachError::Rejected)
+                let (end, connection) =
+                    attach_over_socket(path, options).map_err(failed)?.map_err(AttachError::Rejected)?;
+                if connection.greeting().wire_version < NODE_WIRE_MIN {
+                    return Err(AttachError::outdated_node(path));
+                }
+                Ok((end, connection))
             }
         }
     }
@@ -93,7 +101,12 @@ pub(super) fn ask(path: &Path, question: &[u8]) -> Result<Vec<u8>, AttachError> 
     let mut packet = vec![0; SETTINGS_BYTES_MAX];
     let receive = || net::recv(&socket, &mut packet[..], RecvFlags::empty());
     let (len_bytes, _) = call_until(deadline, &socket, Timeout::Recv, receive).map_err(failed)?;
-    decode_answer(&packet[..len_bytes]).map_err(failed)?.map(<[u8]>::to_vec).map_err(AttachError::Rejected)
+    match decode_answer(&packet[..len_bytes]).map_err(failed)? {
+        Ok(body) => Ok(body.to_vec()),
+        // A node before 0.1.3 takes the question for a hello of another version.
+        Err(AttachRejection::Version) => Err(AttachError::outdated_node(path)),
+        Err(rejection) => Err(AttachError::Rejected(rejection)),
+    }
 }
 
 /// Connects to a node, and sends a packet. Returns the socket, and the time by which the node must answer.
@@ -144,7 +157,7 @@ fn attach_over_socket(path: &Path, options: &AttachOptions) -> io::Result<Attach
     };
     let event = fork::own(|| io::Result::Ok(event))?;
     let mut end = EngineEnd::from_memory(shared::open_for(options.session, &memory, options.sizes)?);
-    // An earlier release has no doorbell.
+    // A lane has no doorbell if its system had no memory or descriptor for one.
     if let Some(doorbell) = descriptors.next() {
         end.use_doorbell(Doorbell::new(shared::open(&doorbell, Doorbell::SIZES)?));
     }
@@ -225,23 +238,79 @@ impl LaneConnection {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::os::fd::AsFd as _;
+    use std::thread::JoinHandle;
+
+    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage};
+
     use super::*;
     use crate::types::{ClusterId, ShardId};
+    use crate::wire::attach::encode_reply;
+
+    const UPGRADE_PATH: &str = "the node runs a release before 0.1.3; upgrade the node to 0.1.3, then to this release";
+
+    fn options() -> AttachOptions {
+        AttachOptions::new(ClusterId(1), ShardId(0), 1)
+    }
+
+    /// Starts a thread that accepts one connection, receives its first packet, and calls `answer`.
+    fn mock_node(path: &Path, answer: impl FnOnce(&OwnedFd) + Send + 'static) -> JoinHandle<()> {
+        let listener = net::socket(AddressFamily::UNIX, SocketType::SEQPACKET, None).unwrap();
+        net::bind(&listener, &SocketAddrUnix::new(path).unwrap()).unwrap();
+        net::listen(&listener, 1).unwrap();
+        std::thread::spawn(move || {
+            let socket = net::accept(&listener).unwrap();
+            net::recv(&socket, &mut [0; 256], RecvFlags::empty()).unwrap();
+            answer(&socket);
+        })
+    }
+
+    /// Attaches to a node whose welcome states this wire version.
+    fn attach_to_version(wire_version: u8) -> Result<(), AttachError> {
+        let directory = crate::support::temp_dir();
+        let path = directory.path().join("socket");
+        let node = mock_node(&path, move |socket| {
+            let (_, memory) = shared::create(options().sizes).unwrap();
+            let descriptors = [memory.as_fd(), socket.as_fd()];
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+            let mut control = SendAncillaryBuffer::new(&mut space);
+            assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)));
+            let welcome = NodeGreeting { wire_version, history: 0 }.encode();
+            net::sendmsg(socket, &[io::IoSlice::new(&welcome)], &mut control, SendFlags::empty()).unwrap();
+        });
+        let attached = AttachTarget::Socket(path).attach(&options());
+        node.join().unwrap();
+        attached.map(drop)
+    }
 
     #[test]
     fn socket_that_closes_is_no_invalid_answer() {
         let directory = crate::support::temp_dir();
         let path = directory.path().join("socket");
-        let listener = net::socket(AddressFamily::UNIX, SocketType::SEQPACKET, None).unwrap();
-        net::bind(&listener, &SocketAddrUnix::new(&path).unwrap()).unwrap();
-        net::listen(&listener, 1).unwrap();
-        let node = std::thread::spawn(move || {
-            let socket = net::accept(&listener).unwrap();
-            net::recv(&socket, &mut [0; 256], RecvFlags::empty()).unwrap();
-            net::shutdown(&socket, net::Shutdown::Both).unwrap();
-        });
-        let error = attach_over_socket(&path, &AttachOptions::new(ClusterId(1), ShardId(0), 1)).err().unwrap();
+        let node = mock_node(&path, |socket| net::shutdown(socket, net::Shutdown::Both).unwrap());
+        let error = attach_over_socket(&path, &options()).err().unwrap();
         assert_eq!(error.to_string(), "the node has closed the socket without an answer");
+        node.join().unwrap();
+    }
+
+    #[test]
+    fn attach_to_an_outdated_node_names_the_upgrade_path() {
+        for wire_version in [0, 6] {
+            let error = attach_to_version(wire_version).unwrap_err();
+            assert!(error.is_outdated_node() && error.to_string().ends_with(UPGRADE_PATH), "{error}");
+        }
+        attach_to_version(7).unwrap();
+    }
+
+    #[test]
+    fn question_to_an_outdated_node_names_the_upgrade_path() {
+        let directory = crate::support::temp_dir();
+        let path = directory.path().join("socket");
+        let node = mock_node(&path, |socket| {
+            net::send(socket, &encode_reply(Err(AttachRejection::Version)), SendFlags::empty()).unwrap();
+        });
+        let error = ask_settings(&path).unwrap_err();
+        assert!(error.is_outdated_node() && error.to_string().ends_with(UPGRADE_PATH), "{error}");
         node.join().unwrap();
     }
 }

@@ -14,7 +14,6 @@ use crate::client::RequestId;
 use crate::log::bundle::Bundle;
 use crate::ring::wake::{self, EngineWaker};
 use crate::types::Acks;
-use crate::wire::client::BUNDLES_SINCE;
 
 /// The value of the futex word while the sealer sleeps, and the lane does not wake it.
 const UNDISTURBED: u32 = 2;
@@ -25,11 +24,6 @@ pub(crate) struct SealerSleep {
 }
 
 impl Attachment {
-    /// Whether the node knows bundles.
-    pub(crate) fn knows_bundles(&self) -> bool {
-        self.greeting().wire_version >= BUNDLES_SINCE
-    }
-
     /// Submits a bundle. The attachment has the session of bundles.
     pub(crate) fn submit_bundle(&mut self, bundle: Bundle<'_>) -> Result<RequestId, RingError> {
         let head = bundle.head();

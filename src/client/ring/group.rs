@@ -10,9 +10,8 @@ use super::{Attachment, RingError, request_of};
 use crate::client::RequestId;
 use crate::ring::attach::AttachError;
 use crate::types::{ShardId, Stamp, StoreId};
-use crate::wire::attach::{DIRECTORY_QUESTION, DIRECTORY_QUESTION_SINCE, NodeGreeting};
+use crate::wire::attach::{DIRECTORY_QUESTION, NodeGreeting};
 use crate::wire::client::{LeaseRequest, Reply, Request};
-use crate::wire::engine::{ADVICE_SINCE, LEASES_SINCE};
 
 /// Attachments that one thread uses: one for each lane, and then the lifelines.
 #[derive(Debug)]
@@ -69,18 +68,13 @@ impl Attachment {
         self.connection.as_mut().map_or(Ok(()), |connection| connection.move_to_holder())
     }
 
-    /// Whether the node knows leases and confirmed reads, and states its history.
-    pub(crate) fn has_leases(&self) -> bool {
-        self.greeting().wire_version >= LEASES_SINCE
-    }
-
     pub(super) fn greeting(&self) -> NodeGreeting {
         self.connection.as_ref().map(|connection| connection.greeting()).unwrap_or_default()
     }
 
     /// Whether another node can take the place of this node, and would state its history.
     pub(super) fn may_change_history(&self) -> bool {
-        matches!(self.target, AttachTarget::Socket(_)) && self.has_leases()
+        matches!(self.target, AttachTarget::Socket(_))
     }
 
     /// Ends the attachment unless its node has this history. 0 accepts every node.
@@ -109,14 +103,10 @@ impl Attachment {
         AttachError::System { action: "cannot continue with the node".to_owned(), error }
     }
 
-    /// Asks for the node's data directory. `None` for a node in this process, or of an earlier release.
+    /// Asks for the node's data directory. `None` for a node in this process.
     fn ask_directory(&self) -> Result<Option<StoreId>, AttachError> {
-        match &self.target {
-            AttachTarget::Socket(path) if self.greeting().wire_version >= DIRECTORY_QUESTION_SINCE => {
-                Ok(ask(path, DIRECTORY_QUESTION)?.first_chunk().map(|bytes| StoreId(u64::from_ne_bytes(*bytes))))
-            }
-            _ => Ok(None),
-        }
+        let AttachTarget::Socket(path) = &self.target else { return Ok(None) };
+        Ok(ask(path, DIRECTORY_QUESTION)?.first_chunk().map(|bytes| StoreId(u64::from_ne_bytes(*bytes))))
     }
 
     /// Returns the data directory of a node that has stated no history. Nothing else identifies that node's records.
@@ -160,16 +150,6 @@ impl RingGroup {
         let lanes = rings.len();
         rings.extend(lifelines);
         RingGroup { signal: WakeSignal::new(rings.first()), rings, lanes, asked: BTreeMap::new() }
-    }
-
-    /// Whether the node knows leases and confirmed reads.
-    pub(crate) fn has_leases(&self) -> bool {
-        self.rings[0].has_leases()
-    }
-
-    /// Whether the node takes reports on checkpoints, and confirms reads of every stream.
-    pub(crate) fn has_advice(&self) -> bool {
-        self.rings[0].greeting().wire_version >= ADVICE_SINCE
     }
 
     /// Makes a request to a shard.

@@ -259,11 +259,6 @@ impl Replica {
         self.history
     }
 
-    /// Whether the node tells its history. A node of an earlier release does not.
-    pub(crate) fn learns_history(&self) -> bool {
-        self.rings.first().is_some_and(Attachment::has_leases)
-    }
-
     /// Passes the replies of all rings to their readers, and asks for the history until it is known.
     pub(crate) fn receive(&mut self) {
         for (at, ring) in self.rings.iter_mut().enumerate() {
@@ -283,7 +278,7 @@ impl Replica {
             });
             self.are_ends_reported[at] = ring.end_reason.is_some();
         }
-        if self.history == 0 && self.history_request.is_none() && self.learns_history() {
+        if self.history == 0 && self.history_request.is_none() && !self.rings.is_empty() {
             // If the ring is full or has ended, the next call retries.
             let ring = self.rings[0].for_shard(self.readers[0].shard());
             self.history_request = ring.send_request(|request, shard| Request::Founding { request, shard }).ok();

@@ -126,10 +126,6 @@ impl<E: Engine> ApplyThread<'_, E> {
             }
             if !self.replica.is_attached() {
                 self.reattach()?;
-            } else if !self.replica.learns_history() {
-                self.retries
-                    .report(format_args!("loads the tables, because its node is too old to check their history"));
-                return Ok(true);
             }
             self.replica.receive();
             self.note_history();

@@ -16,9 +16,6 @@ pub enum ConfirmError {
     /// The takeover has stopped or failed.
     #[error("the takeover has ended, and confirms no reads; read on another engine")]
     Ended,
-    /// The node is of a release without confirmed reads.
-    #[error("the node is of an earlier release, and confirms no reads; upgrade it")]
-    EarlierNode,
     /// This takeover has not issued the ticket.
     #[error("this takeover has not issued the read's ticket; begin the read again")]
     ForeignTicket,
@@ -39,7 +36,7 @@ impl Takeover {
     /// wait in vain.
     ///
     /// # Errors
-    /// After `timeout`, if the takeover has ended, or if its node is of an earlier release.
+    /// After `timeout`, or if the takeover has ended.
     pub fn confirm_read(&self, timeout: Duration) -> Result<Stamp, ConfirmError> {
         let shared = &self.0;
         let ticket = self.begin_read();
@@ -69,7 +66,6 @@ impl SharedTakeover {
         match ledger.applied() {
             _ if ledger.board.has_ended() || self.failure.get().is_some() => Some(Err(ConfirmError::Ended)),
             _ if !ledger.reads.was_requested(round) => Some(Err(ConfirmError::ForeignTicket)),
-            _ if !ledger.has_leases => Some(Err(ConfirmError::EarlierNode)),
             Some(applied) if ledger.reads.confirmed() >= round => Some(Ok(applied)),
             _ => None,
         }

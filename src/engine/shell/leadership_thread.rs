@@ -1,20 +1,17 @@
-//! The thread that connects a [`Leadership`] to the own node, and to leaders of an earlier release.
+//! The thread that connects a [`Leadership`] to the own node.
 
 use core::task::Waker;
-use core::time::Duration;
-use std::thread::JoinHandle;
 
 use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
 use super::{SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
-use crate::client::{Client, ClientError, ClientOptions};
 use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
 use crate::engine::ledger::lock;
 use crate::engine::options::TICK;
 use crate::logging::{Level, log, log_info};
-use crate::types::{Index, NodeId, ShardId};
+use crate::types::ShardId;
 use crate::wire::client::{LeaseRequest, Outcome, StreamRequest};
 
 /// The failure of a takeover whose embedded node has ended.
@@ -25,10 +22,6 @@ pub(super) struct LeadershipThread<'a> {
     rings: RingGroup,
     leadership: Leadership,
     requests: Vec<LeadershipRequest>,
-    /// The thread that asks the leaders for their commit indexes.
-    asking: Option<JoinHandle<Result<Vec<Index>, ClientError>>>,
-    /// The thread that asks the leaders for transfers.
-    fetching: Option<JoinHandle<Result<(), ClientError>>>,
     retries: RetryLog,
     due: Vec<Waker>,
 }
@@ -40,17 +33,14 @@ impl LeadershipThread<'_> {
             rings,
             leadership: Leadership::new(shared.options.for_leadership(), shared.now()),
             requests: Vec::new(),
-            asking: None,
-            fetching: None,
             retries: RetryLog::default(),
             due: Vec::new(),
         }
     }
 
     pub(super) fn run(mut self) -> Result<(), TakeoverError> {
-        self.introduce()?;
+        self.tie_lease()?;
         while !self.shared.is_overdue() {
-            self.collect_fetch();
             if self.step() {
                 break;
             }
@@ -67,18 +57,9 @@ impl LeadershipThread<'_> {
         Ok(())
     }
 
-    /// Finds out what the node of new rings supports, and ties the lease to the lifelines.
-    fn introduce(&mut self) -> Result<(), TakeoverError> {
-        let has_leases = self.rings.has_leases();
-        lock(&self.shared.state.ledger).has_leases = has_leases;
-        lock(&self.shared.state.ledger).has_advice = self.rings.has_advice();
-        if !has_leases {
-            self.retries.report(format_args!(
-                "has a node of an earlier release, which does not notice the end of this engine and confirms no reads; \
-                 upgrade the node"
-            ));
-        }
-        for ring in self.rings.lifelines().iter_mut().filter(|_| has_leases) {
+    /// Ties the lease to the lifelines of new rings.
+    fn tie_lease(&mut self) -> Result<(), TakeoverError> {
+        for ring in self.rings.lifelines() {
             check_sent(ring.lease(LeaseRequest { is_lifeline: true, ..LeaseRequest::default() }, &[]))?;
             if let Err(error) = ring.close_first() {
                 self.retries.report(format_args!(
@@ -123,7 +104,7 @@ impl LeadershipThread<'_> {
             let Err(error) = self.rings.reattach(history) else {
                 log_info(format_args!("the takeover has attached to its node again"));
                 self.retries.clear();
-                return self.introduce();
+                return self.tie_lease();
             };
             self.retries.report_attach(&error)?;
             std::thread::sleep(ATTACH_PAUSE);
@@ -132,8 +113,6 @@ impl LeadershipThread<'_> {
     }
 
     fn send(&mut self, request: LeadershipRequest) -> Result<(), TakeoverError> {
-        let options = &self.shared.options;
-        let (streams, node, timeout) = (options.stream_shards(), options.node, options.patience);
         match request {
             LeadershipRequest::Control(stream, command) => {
                 if matches!(command, StreamRequest::Advance(_)) {
@@ -145,7 +124,6 @@ impl LeadershipThread<'_> {
                 check_sent(self.rings.send(ShardId(0), |ring| ring.declare(streams)))
             }
             LeadershipRequest::Transfer(stream, to) => check_sent(self.rings.send(stream, |ring| ring.transfer(to))),
-            LeadershipRequest::Status(stream) => check_sent(self.rings.send(stream, Attachment::status)),
             LeadershipRequest::LaneStatus(stream) => check_sent(self.rings.send(stream, Attachment::lane_status)),
             LeadershipRequest::Follow(stream) => check_sent(self.rings.send(stream, Attachment::subscribe)),
             LeadershipRequest::FollowQuietly(stream) => {
@@ -159,16 +137,6 @@ impl LeadershipThread<'_> {
             }
             LeadershipRequest::Report(notice) => {
                 self.report(notice);
-                Ok(())
-            }
-            LeadershipRequest::AskIndexes => {
-                let client = options.client.clone();
-                self.asking = Some(self.shared.spawn("engine-fetch", move || ask_indexes(client, streams, timeout))?);
-                Ok(())
-            }
-            LeadershipRequest::Fetch => {
-                let client = options.client.clone();
-                self.fetching = Some(self.shared.spawn("engine-fetch", move || fetch(client, streams, node, timeout))?);
                 Ok(())
             }
         }
@@ -224,26 +192,6 @@ impl LeadershipThread<'_> {
         }
     }
 
-    /// Takes the results of the threads that talk to leaders of an earlier release.
-    fn collect_fetch(&mut self) {
-        if let Some(asking) = self.asking.take_if(|thread| thread.is_finished()) {
-            let indexes = self.result_of(asking);
-            self.leadership.on_indexes(self.shared.now(), indexes);
-        }
-        if let Some(fetching) = self.fetching.take_if(|thread| thread.is_finished()) {
-            self.result_of(fetching);
-        }
-    }
-
-    fn result_of<T>(&mut self, thread: JoinHandle<Result<T, ClientError>>) -> Option<T> {
-        let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let report = |error: &ClientError| {
-            self.retries
-                .report(format_args!("cannot reach the leaders at their client addresses, and tries again: {error}"));
-        };
-        result.inspect_err(report).ok()
-    }
-
     /// Renews the attachments for submits that have ended, before a tenure needs them. If that fails, the tenure ends.
     fn reattach_submits(&mut self) -> Result<(), TakeoverError> {
         let mut result = Ok(());
@@ -263,20 +211,4 @@ fn check_sent<T>(sent: Result<T, RingError>) -> Result<(), TakeoverError> {
         Ok(_) | Err(RingError::Ended(_)) => Ok(()),
         Err(error) => Err(TakeoverErrorKind::NodeAway.error(format!("cannot send a request to the node: {error}"))),
     }
-}
-
-fn connect(options: ClientOptions, timeout: Duration) -> Result<Client, ClientError> {
-    Client::connect(ClientOptions { deadline: timeout, connect_timeout: timeout / 4, ..options })
-}
-
-/// Returns the commit index of each stream.
-fn ask_indexes(options: ClientOptions, streams: u32, timeout: Duration) -> Result<Vec<Index>, ClientError> {
-    let mut client = connect(options, timeout)?;
-    (0..streams).map(|stream| Ok(client.read_index(ShardId(stream), timeout)?.1)).collect()
-}
-
-/// Asks the leader of each stream for a transfer to `node`. Gives up at the first refusal.
-fn fetch(options: ClientOptions, streams: u32, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
-    let mut client = connect(options, timeout)?;
-    (0..streams).try_for_each(|stream| client.transfer(ShardId(stream), node, timeout).map(drop))
 }

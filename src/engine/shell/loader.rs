@@ -84,7 +84,7 @@ impl Loader {
                 self.choice.on_chosen(&[], &newest, !self.refused.is_empty());
                 return Ok(FoundOrigin::Beginning);
             };
-            let checked = checkpoint.check_cluster(shared.options.client.cluster);
+            let checked = checkpoint.check_cluster(shared.options.cluster);
             checked.map_err(|error| TakeoverErrorKind::Invalid.error(error.to_string()))?;
             let is_usable = applier.keeps_tables(replay.epochs())
                 || self.refused.iter().all(|(refused, _)| refused != checkpoint.manifest())

@@ -123,12 +123,10 @@ impl Takeover {
             access.map_err(|error| TakeoverErrorKind::System.error(error.to_string()))?;
         }
         let streams = options.submit_path(submits.into_iter().map(RingPort::new).collect());
-        let has_leases = rings.has_leases();
         let standing = replica.checkpoints().map(|store| store.standing()).unwrap_or_default();
         let wakers = (rings.waker(), replica.waker());
         let shared = SharedTakeover::new(options, streams, wakers, Some((rings, replica)));
         let mut ledger = lock(&shared.state.ledger);
-        ledger.has_leases = has_leases;
         ledger.audit.restore(standing);
         ledger.save_report.takes_requests = shared.options.checkpoints;
         drop(ledger);

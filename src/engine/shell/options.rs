@@ -7,7 +7,6 @@ use std::time::Instant;
 use super::retries::{RetryLog, kind_of};
 use super::rings::RingPort;
 use super::{TakeoverError, TakeoverErrorKind};
-use crate::client::ClientOptions;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{AttachOptions, Attachment, Replica, RingSizes};
 use crate::engine::buffer::ENTRIES_MAX;
@@ -22,7 +21,7 @@ use crate::limits::{
 use crate::os::affinity::Cores;
 use crate::os::random::random_u64;
 use crate::ring::attach::{AttachError, AttachPoint};
-use crate::types::{NodeId, ShardId};
+use crate::types::{ClusterId, NodeId, ShardId};
 use crate::wire::attach::AttachRejection;
 
 /// Time for the node to release the sessions of an engine that has just ended.
@@ -146,11 +145,12 @@ pub struct TakeoverOptions {
     pub(crate) keeps_records: bool,
     /// The length of the longest record that the node's log is sure to have room for.
     pub(crate) log_room_bytes: usize,
-    pub(crate) client: ClientOptions,
+    pub(crate) cluster: ClusterId,
+    pub(crate) members: Vec<NodeId>,
 }
 
 impl TakeoverOptions {
-    pub(crate) fn new(target: NodeTarget, node: NodeId, shards: u32, client: ClientOptions) -> TakeoverOptions {
+    pub(crate) fn new(target: NodeTarget, cluster: ClusterId, node: NodeId, shards: u32) -> TakeoverOptions {
         TakeoverOptions {
             streams: shards,
             checkpoints: true,
@@ -177,15 +177,16 @@ impl TakeoverOptions {
             has_bundles: false,
             keeps_records: true,
             log_room_bytes: usize::MAX,
-            client,
+            cluster,
+            members: Vec::new(),
         }
     }
 
     /// Returns the options for one stream in a lane that runs without a node. Public for the benchmarks.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn for_bare_lane(attach_point: AttachPoint, node: NodeId) -> TakeoverOptions {
-        let client = ClientOptions::new(attach_point.cluster(), Vec::new());
-        TakeoverOptions::new(NodeTarget::Embedded(attach_point), node, 1, client)
+        let cluster = attach_point.cluster();
+        TakeoverOptions::new(NodeTarget::Embedded(attach_point), cluster, node, 1)
     }
 
     /// Returns the options for a bare lane with or without bundles. Public for `bench/counts`.
@@ -196,7 +197,7 @@ impl TakeoverOptions {
 
     pub(super) fn check(&self) -> Result<(), TakeoverError> {
         let TakeoverOptions { streams, shards, patience, timeout, buffer_bytes, batch_records, .. } = self;
-        let stranger = self.first_leader.filter(|first| self.client.members.iter().all(|(id, _)| id != first));
+        let stranger = self.first_leader.filter(|first| !self.members.contains(first));
         let mistake = if !self.has_streams {
             "the node has no streams; set `engine.streams = true` on all nodes".to_owned()
         } else if self.has_bundles && !(1..=SHARDS_MAX).contains(streams) {
@@ -275,8 +276,7 @@ impl TakeoverOptions {
             return self
                 .attach_all(self.streams.min(SUBMIT_RINGS_MAX.next_multiple_of(self.lanes)), RingPurpose::Submits);
         }
-        let ring = self.attach(ShardId(0), RingPurpose::Bundles)?;
-        if ring.knows_bundles() { Ok(vec![ring]) } else { Err(self.contradicts_node()) }
+        self.attach_all(1, RingPurpose::Bundles)
     }
 
     /// Returns the error for a node whose `engine.bundles` differs from the engine's configuration.
@@ -351,7 +351,7 @@ impl TakeoverOptions {
         let options = AttachOptions {
             sizes: RingSizes { submit_bytes, completion_bytes },
             spin: if is_on_path { self.spin } else { self.spin.min(LEADERSHIP_SPIN_MAX) },
-            ..AttachOptions::new(self.client.cluster, shard, purpose as u64)
+            ..AttachOptions::new(self.cluster, shard, purpose as u64)
         };
         match &self.target {
             NodeTarget::Embedded(attach_point) => Attachment::embedded(attach_point, options),

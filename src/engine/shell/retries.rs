@@ -73,6 +73,7 @@ pub(super) fn kind_of(error: &AttachError) -> TakeoverErrorKind {
         AttachError::Rejected(AttachRejection::Held) => TakeoverErrorKind::Occupied,
         AttachError::Rejected(AttachRejection::System | AttachRejection::Memory { .. }) => TakeoverErrorKind::System,
         AttachError::Rejected(_) => TakeoverErrorKind::Invalid,
+        _ if error.is_outdated_node() => TakeoverErrorKind::Invalid,
         AttachError::System { error, .. } => match error.kind() {
             // A node that starts may listen long before it answers.
             ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset | ErrorKind::TimedOut => {

@@ -7,8 +7,7 @@ use std::time::Instant;
 use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::kind_of;
 use super::{TakeoverError, TakeoverErrorKind, TakeoverOptions};
-use crate::client::ClientOptions;
-use crate::client::ring::{AttachError, AttachRejection, ask_settings};
+use crate::client::ring::ask_settings;
 use crate::types::{ClusterId, NodeId};
 use crate::wire::DecodeError;
 use crate::wire::client::decode_addresses;
@@ -30,20 +29,16 @@ impl TakeoverOptions {
                 Err(error) if kind_of(&error) == TakeoverErrorKind::NodeAway && begun.elapsed() < node_wait => {
                     std::thread::sleep(ATTACH_PAUSE);
                 }
-                Err(AttachError::Rejected(AttachRejection::Version)) => {
-                    let why = "it is of an earlier release; upgrade it, or use `Config::takeover_options`";
-                    return Err(TakeoverErrorKind::Invalid.error(format!("{what}: {why}")));
-                }
                 Err(error) => return Err(kind_of(&error).error(format!("{what}: {error}"))),
             }
         };
-        let (settings, client) = decode(&body)
+        let (settings, members) = decode(&body)
             .map_err(|error| TakeoverErrorKind::Invalid.error(format!("{what}: {error}; check the socket's path")))?;
-        let options = TakeoverOptions::of_node(NodeTarget::Socket(socket.to_owned()), &settings, client);
+        let options = TakeoverOptions::of_node(NodeTarget::Socket(socket.to_owned()), &settings, members);
         Ok(TakeoverOptions { node_wait, ..options })
     }
 
-    pub(crate) fn of_node(target: NodeTarget, settings: &NodeSettings, client: ClientOptions) -> TakeoverOptions {
+    pub(crate) fn of_node(target: NodeTarget, settings: &NodeSettings, members: Vec<NodeId>) -> TakeoverOptions {
         TakeoverOptions {
             has_streams: settings.has_streams == 1,
             has_bundles: settings.has_bundles == 1,
@@ -51,17 +46,15 @@ impl TakeoverOptions {
             lane_cores: settings.lane_cores.iter().collect(),
             keeps_records: settings.keeps_records == 1,
             log_room_bytes: usize::try_from(settings.log_room_bytes).unwrap_or(usize::MAX),
-            ..TakeoverOptions::new(target, NodeId(settings.node), settings.shards, client)
+            members,
+            ..TakeoverOptions::new(target, ClusterId(settings.cluster), NodeId(settings.node), settings.shards)
         }
     }
 }
 
-fn decode(body: &[u8]) -> Result<(NodeSettings, ClientOptions), DecodeError> {
+/// Returns the settings, and the members of the cluster.
+fn decode(body: &[u8]) -> Result<(NodeSettings, Vec<NodeId>), DecodeError> {
     let (settings, addresses) = NodeSettings::decode(body)?;
-    let mut members = Vec::new();
-    for member in decode_addresses(addresses) {
-        let (node, address) = member?;
-        members.push((node, address.parse().map_err(|_| DecodeError::Field("address"))?));
-    }
-    Ok((settings, ClientOptions { lanes: settings.lanes, ..ClientOptions::new(ClusterId(settings.cluster), members) }))
+    let members = decode_addresses(addresses).map(|member| member.map(|(node, _)| node));
+    Ok((settings, members.collect::<Result<_, _>>()?))
 }

@@ -52,7 +52,7 @@ struct CopiedCluster {
 impl Plan {
     /// Whether the run is followed by a run that restores a backup of an engine's cluster.
     pub fn has_backups(&self) -> bool {
-        self.has_takeover() && self.graph.is_none() && !Plan::of_backups(self.seed, 5).has_older_release()
+        self.has_takeover() && self.graph.is_none()
     }
 
     /// Returns a plan without other load than the engines, and without faults of its own.

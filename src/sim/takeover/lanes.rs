@@ -50,7 +50,7 @@ pub(in crate::sim) struct LaneSimulators {
 impl Plan {
     /// Whether the run is followed by a run with several lanes.
     pub fn has_lanes(&self) -> bool {
-        self.has_takeover() && !self.has_bundles() && !self.has_older_release() && self.graph.is_none()
+        self.has_takeover() && !self.has_bundles() && self.graph.is_none()
     }
 
     /// Returns the shards of the simulated lane.

@@ -32,9 +32,6 @@ impl LastMishap {
         if plan.changes_members || plan.voters == 1 {
             // A single voter may be left.
             *random.pick(&[Restart, KillAll])
-        } else if plan.has_older_release() {
-            // Such a node notices nothing.
-            *random.pick(&[Restart, Stop])
         } else {
             *random.pick(&[Restart, KillAll, Stop, Kill, Freeze, Hang])
         }

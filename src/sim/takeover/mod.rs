@@ -34,7 +34,6 @@ use self::process::{CONNECTIONS, EngineProcess};
 pub use self::rack::{RackFigures, measure_rack};
 use self::replica::{SavedCheckpoints, SavedTables};
 use self::slowness::SlowEngines;
-use super::clients::SimClients;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
 use super::plan::Plan;
@@ -235,22 +234,22 @@ impl SimTakeovers {
         matches!(event, SimEvent::Client { client } | SimEvent::ToClient { client, .. } if clients.contains(client))
     }
 
-    /// Handles an event for an engine. `operator` sends the requests to other nodes.
-    pub(super) fn on_event(&mut self, env: &mut Environment, operator: &mut SimClients, event: SimEvent) {
+    /// Handles an event for an engine.
+    pub(super) fn on_event(&mut self, env: &mut Environment, event: SimEvent) {
         let (SimEvent::Client { client } | SimEvent::ToClient { client, .. }) = event else { return };
         let node = (client - self.world.first_client) / CONNECTIONS;
         let result = match (event, &mut self.processes[node]) {
             (SimEvent::ToClient { event, .. }, Some(process)) => {
                 process.connections[(client - self.world.first_client) % CONNECTIONS].on_input(event);
                 let runs_ppm = if env.calm { ALWAYS_PPM } else { self.prompt_ppm };
-                self.run(env, operator, node, runs_ppm)
+                self.run(env, node, runs_ppm)
             }
             (SimEvent::ToClient { .. }, None) => Ok(()),
             _ => {
                 let tick_ns = self.world.options.tick.as_nanos() as u64;
                 let at_ns = env.now_ns + env.random.between(tick_ns / 4, tick_ns);
                 env.schedule(at_ns, SimEvent::Client { client });
-                self.on_tick(env, node).and_then(|()| self.run(env, operator, node, ALWAYS_PPM))
+                self.on_tick(env, node).and_then(|()| self.run(env, node, ALWAYS_PPM))
             }
         };
         if let Err(why) = result {
@@ -258,21 +257,21 @@ impl SimTakeovers {
         }
     }
 
-    fn run(&mut self, env: &mut Environment, operator: &mut SimClients, node: usize, ppm: u32) -> Result<(), String> {
+    fn run(&mut self, env: &mut Environment, node: usize, ppm: u32) -> Result<(), String> {
         let Some(process) = &mut self.processes[node] else { return Ok(()) };
         if (self.is_embedded && env.nodes[node].paused) || env.now_ns < process.frozen_until_ns {
             return Ok(());
         }
-        let reads = !self.quiet && process.reads.len() < READS_MAX && !env.plan.is_older_release(node);
+        let reads = !self.quiet && process.reads.len() < READS_MAX;
         if reads && env.random.chance(READS_PPM) {
             process.begin_read(&self.world);
         }
         if !process.is_detached() {
             let granted = lock(&process.state.ledger).granted;
-            process.run(env, &mut self.world, operator, ppm)?;
+            process.run(env, &mut self.world, ppm)?;
             // A change of the tenure wakes the applier. Outside of a rack, that may take until the next event.
             if env.plan.is_rack && granted != lock(&process.state.ledger).granted {
-                process.run(env, &mut self.world, operator, ppm)?;
+                process.run(env, &mut self.world, ppm)?;
             }
         }
         if process.has_stopped() || (process.is_detached() && self.is_embedded) {
@@ -374,8 +373,7 @@ impl SimTakeovers {
                 let all = history.len();
                 return Err(format!("the engine of node {} stops at {state:?} (applied, pending) of {all}", node + 1));
             }
-            // A leader of an older release confirms no read of a follower.
-            if is_sound && !env.plan.has_older_release() && process.as_ref().is_some_and(|it| !it.reads.is_empty()) {
+            if is_sound && process.as_ref().is_some_and(|it| !it.reads.is_empty()) {
                 return Err(format!("the engine of node {} does not get a read confirmed", node + 1));
             }
         }

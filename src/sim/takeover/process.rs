@@ -19,7 +19,6 @@ use crate::engine::shortcut::Shortcut;
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
 use crate::engine::{Bookmark, SubmitFate, TableDigest};
-use crate::sim::clients::SimClients;
 use crate::sim::environment::Environment;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::wire::client::{Reply, Request, SaveProblem};
@@ -76,8 +75,6 @@ pub(super) struct EngineProcess {
     pub(super) tables: SimTables,
     /// The submitted records without a final fate.
     pub(super) pending: Vec<Stamp>,
-    /// The answer to a request for the commit indexes, and when it arrives.
-    indexes: Option<(u64, Option<Vec<Index>>)>,
     /// The apply thread does not run before this time.
     pub(super) stalled_until_ns: u64,
     /// No thread runs before this time.
@@ -118,15 +115,12 @@ impl EngineProcess {
             deferred_bytes_max,
             tables: SimTables::with_records(applied),
             pending: Vec::new(),
-            indexes: None,
             stalled_until_ns: 0,
             frozen_until_ns: 0,
             saving: None,
             reads: Vec::new(),
         };
         let mut ledger = lock(&process.state.ledger);
-        ledger.has_leases = !env.plan.is_older_release(node);
-        ledger.has_advice = ledger.has_leases;
         ledger.saves = env.plan.needs_checkpoints();
         ledger.save_report.takes_requests = ledger.saves;
         ledger.audit.restore(world.flaws.mark_of(node));
@@ -178,7 +172,6 @@ impl EngineProcess {
         &mut self,
         env: &mut Environment,
         world: &mut TakeoverWorld,
-        operator: &mut SimClients,
         runs_ppm: u32,
     ) -> Result<(), String> {
         let streams = &self.state.streams;
@@ -205,7 +198,7 @@ impl EngineProcess {
             self.stalled_until_ns = from_ns + self.applier.engine.records * record_ns;
         }
         if env.random.chance(runs_ppm) {
-            self.run_leadership(env, operator);
+            self.run_leadership(env);
         }
         self.send_submits(env, world);
         world.check_audit(self.node, &mut lock(&self.state.ledger))?;
@@ -326,11 +319,8 @@ impl EngineProcess {
         world.checker.on_submit(self.id, stream, stamp, bytes)
     }
 
-    fn run_leadership(&mut self, env: &mut Environment, operator: &mut SimClients) {
+    fn run_leadership(&mut self, env: &mut Environment) {
         let now = Time(env.now_ns);
-        if let Some((_, indexes)) = self.indexes.take_if(|(at_ns, _)| *at_ns <= now.0) {
-            self.leadership.on_indexes(now, indexes);
-        }
         let mut ledger = lock(&self.state.ledger);
         let mut requests = Vec::new();
         let connection = &mut self.connections[LEADERSHIP];
@@ -339,12 +329,11 @@ impl EngineProcess {
         drop(ledger);
         self.leadership.serve(now, &self.state.streams);
         for request in requests {
-            self.send(env, operator, request);
+            self.send(env, request);
         }
     }
 
-    fn send(&mut self, env: &mut Environment, operator: &mut SimClients, request: LeadershipRequest) {
-        let streams = (0..self.streams).map(ShardId);
+    fn send(&mut self, env: &mut Environment, request: LeadershipRequest) {
         let request = match request {
             LeadershipRequest::Control(shard, command) => {
                 Request::Stream { request: request_number(shard, 1), shard, command }
@@ -355,7 +344,6 @@ impl EngineProcess {
             LeadershipRequest::Transfer(shard, to) => {
                 Request::Transfer { request: request_number(shard, 1), shard, to }
             }
-            LeadershipRequest::Status(shard) => Request::Status { request: request_number(shard, 2), shard },
             LeadershipRequest::LaneStatus(shard) => Request::LaneStatus { request: request_number(shard, 2), shard },
             LeadershipRequest::Follow(shard) => Request::Subscribe { request: request_number(shard, 0), shard },
             LeadershipRequest::FollowQuietly(shard) => {
@@ -368,16 +356,6 @@ impl EngineProcess {
             }
             LeadershipRequest::Confirm(shard, token) => Request::Confirm { request: 0, shard, token },
             LeadershipRequest::Report(_) => return,
-            LeadershipRequest::AskIndexes => {
-                let indexes = streams.map(|shard| {
-                    let leader = env.oracle.leader(shard).filter(|leader| env.nodes[*leader].up)?;
-                    (!env.net.is_cut(leader, self.node)).then(|| env.oracle.committed_index(shard))
-                });
-                let indexes = indexes.collect();
-                self.indexes = Some((env.now_ns + env.random.skewed(1, env.plan.election_ns), indexes));
-                return;
-            }
-            LeadershipRequest::Fetch => return streams.for_each(|shard| operator.transfer(env, shard, self.node)),
         };
         self.connections[LEADERSHIP].send(env, &request, &[]);
     }

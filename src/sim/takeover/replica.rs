@@ -214,7 +214,6 @@ mod tests {
         const STREAM: ShardId = ShardId(0);
         let options = StreamOptions { streams: 1, buffer_bytes: 100, log_room_bytes: 100, parking_span: 1 };
         let state = TakeoverState::new(SubmitPath::Streams(StreamSet::new([SimPort::default()], options)));
-        lock(&state.ledger).has_leases = true;
         lock(&state.ledger).grant(Epoch(0), &state.streams);
         let mut replica = SimReplica::resume(&[Index(2)], &SavedTables::new(0, &ReplayQueue::new(0)), 1000);
         for control in [ControlRecord::Register { stream: STREAM }, ControlRecord::Open { floor: Stamp::ZERO }] {

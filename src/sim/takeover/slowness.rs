@@ -49,10 +49,10 @@ impl SlowEngines {
 }
 
 impl Simulator {
-    /// Runs a drill with slow or diverged engines, in the runs that have sound spares of today's release.
+    /// Runs a drill with slow or diverged engines, in the runs that have sound spares.
     pub(in crate::sim) fn drill_engines(&mut self) {
         let plan = &self.plan;
-        let has_spares = plan.voters > 1 && !plan.changes_members && !plan.has_older_release();
+        let has_spares = plan.voters > 1 && !plan.changes_members;
         let is_sound = self.env.borrow().nodes.iter().all(|node| !node.unrecoverable && !node.disk.corrupted);
         let is_serving = self.env.borrow().oracle.is_on_course() && plan.reason_to_stall().is_none();
         let Some(leader) = self.leading_engine().filter(|_| has_spares && is_sound && is_serving) else { return };

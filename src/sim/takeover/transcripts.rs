@@ -144,7 +144,6 @@ impl Script {
             tick: TICK,
         };
         let state = TakeoverState::new(submit_path(has_bundles, streams));
-        lock(&state.ledger).has_leases = true;
         Script {
             options,
             state,
