@@ -3,6 +3,9 @@
 //! The *window* is the length that the link has delivered in one *interval*: half a heartbeat and two round trips. Each
 //! lane measures only its own share of a port, so the windows of all lanes and leaders together fill one interval.
 //! Shards that find no room take turns. Short appends that a commit waits for pass them.
+//!
+//! A link reports lost datagrams as delivered, and their repeats as no progress. A burst of losses thus raises the
+//! window, and then shrinks it to a fraction of what is already queued. Short appends must pass that queue, too.
 
 use core::time::Duration;
 
@@ -21,6 +24,9 @@ const STARVED_INTERVALS: u8 = 8;
 
 /// The longest append that passes the waiting shards.
 const SHORT_BYTES: u64 = 4 << 10;
+
+/// The length of the short appends that may pass a queue of two windows before the link delivers anything.
+const OVERDRAWN_BYTES_MAX: u64 = WINDOW_BYTES_MIN;
 
 /// The window of a link that does not report its queue.
 const UNBOUNDED: u64 = u64::MAX / 4;
@@ -53,6 +59,8 @@ pub(crate) struct LinkWindow {
     window_bytes: u64,
     /// The link's queue at the last look, and everything sent since.
     queued_bytes: u64,
+    /// The short appends that have passed a queue of two windows or more, less half of the deliveries since.
+    overdrawn_bytes: u64,
     /// The value of `queued_bytes` at which the next look is due.
     look_at_bytes: u64,
     look_at: Time,
@@ -105,6 +113,7 @@ impl LinkWindow {
         LinkWindow {
             window_bytes: UNBOUNDED,
             queued_bytes: 0,
+            overdrawn_bytes: 0,
             look_at_bytes: UNBOUNDED,
             look_at: Time::NEVER,
             urgent_look_at: Time::NEVER,
@@ -121,6 +130,7 @@ impl LinkWindow {
     pub(crate) fn restart(&mut self, now: Time) {
         self.window_bytes = WINDOW_BYTES_MIN;
         self.queued_bytes = 0;
+        self.overdrawn_bytes = 0;
         self.interval = DeliveryInterval { began_at: now, ..DeliveryInterval::default() };
         self.detour = Detour::default();
         self.look_at = now;
@@ -136,10 +146,16 @@ impl LinkWindow {
         !self.waiting.is_empty()
     }
 
-    /// Returns whether an append of uncommitted entries may pass. Such appends share a second window.
+    /// Returns whether an append of uncommitted entries may pass. Such appends share a second window. Beyond
+    /// that window they get half of the link's rate, so that the queue still shrinks.
     #[inline]
     pub(super) fn lets_pass(&self, len_bytes: usize) -> bool {
-        len_bytes as u64 <= SHORT_BYTES && self.queued_bytes < 2 * self.window_bytes
+        len_bytes as u64 <= SHORT_BYTES && (!self.is_overfull() || self.overdrawn_bytes < OVERDRAWN_BYTES_MAX)
+    }
+
+    #[inline]
+    fn is_overfull(&self) -> bool {
+        self.queued_bytes >= 2 * self.window_bytes
     }
 
     /// Returns the room for a user. Without any, the user waits for its turn.
@@ -156,6 +172,9 @@ impl LinkWindow {
 
     #[inline]
     pub(super) fn on_sent(&mut self, len_bytes: usize) {
+        if self.is_overfull() {
+            self.overdrawn_bytes += len_bytes as u64;
+        }
         self.queued_bytes += len_bytes as u64;
         if self.queued_bytes >= self.look_at_bytes {
             self.look_at = Time(0);
@@ -179,7 +198,9 @@ impl LinkWindow {
             self.queued_bytes = 0;
             return true;
         };
-        self.interval.delivered_bytes += core::mem::replace(&mut self.queued_bytes, bytes).saturating_sub(bytes);
+        let left_bytes = core::mem::replace(&mut self.queued_bytes, bytes).saturating_sub(bytes);
+        self.interval.delivered_bytes += left_bytes;
+        self.overdrawn_bytes = self.overdrawn_bytes.saturating_sub(left_bytes / 2);
         let DeliveryInterval { began_at, queued_bytes, delivered_bytes } = self.interval;
         self.detour.round_trip = self.detour.round_trip.min(recent_round_trip);
         let length = heartbeat / 2 + (2 * round_trip).max(self.detour.round_trip * 3 / 2);
@@ -281,6 +302,53 @@ mod tests {
             window.end_look(now, HEARTBEAT, false);
         }
         assert_eq!(window.room_or_wait(WindowUser::Shard(0)), Some(WINDOW_BYTES_MIN as usize));
+    }
+
+    fn look(window: &mut LinkWindow, now_ms: u64, bytes: u64) {
+        let now = Time(now_ms * 1_000_000);
+        window.begin_look(now, Some(LinkQueue { bytes, ..LinkQueue::default() }), HEARTBEAT);
+        window.end_look(now, HEARTBEAT, false);
+    }
+
+    /// Returns the window of a link that has lost a burst at once, was filled again, and has only repeated since.
+    fn shrunk_below(queued_bytes: u64) -> LinkWindow {
+        let mut window = LinkWindow::new(1);
+        window.restart(Time(0));
+        window.on_sent(queued_bytes as usize);
+        look(&mut window, 1, 0);
+        assert_eq!(window.room_or_wait(WindowUser::Rounds), Some(queued_bytes as usize));
+        window.on_sent(queued_bytes as usize);
+        look(&mut window, 11, queued_bytes);
+        look(&mut window, 22, queued_bytes);
+        assert_eq!(window.window_bytes, WINDOW_BYTES_MIN);
+        window
+    }
+
+    #[test]
+    fn short_append_passes_a_queue_below_which_the_window_has_shrunk() {
+        for queued_bytes in [2 * WINDOW_BYTES_MIN, 400 << 10, 4 << 20] {
+            let mut window = shrunk_below(queued_bytes);
+            assert!(window.lets_pass(SHORT_BYTES as usize), "{queued_bytes}");
+            assert!(!window.lets_pass(SHORT_BYTES as usize + 1));
+            assert_eq!(window.room_or_wait(WindowUser::Rounds), None);
+        }
+    }
+
+    #[test]
+    fn overfull_queue_shrinks_under_a_flood_of_short_appends() {
+        let mut queued_bytes = 400 << 10;
+        let mut window = shrunk_below(queued_bytes);
+        for now_ms in 23..500 {
+            let before_bytes = queued_bytes;
+            while window.lets_pass(500) {
+                window.on_sent(500);
+                queued_bytes += 500;
+            }
+            assert!(queued_bytes > before_bytes, "no append passes after {now_ms} ms");
+            queued_bytes -= 2000;
+            look(&mut window, now_ms, queued_bytes);
+        }
+        assert!(queued_bytes <= 2 * WINDOW_BYTES_MIN, "{queued_bytes}");
     }
 
     #[test]
