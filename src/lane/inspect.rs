@@ -104,7 +104,7 @@ impl<P: Platform> Lane<P> {
                 raft.role(),
                 raft.term(),
                 raft.commit(),
-                log.describe_shard(shard.id),
+                log.shard(shard.id).describe(),
                 raft.members_index(),
             ));
             lines.extend(self.peers.repairs.surveys.describe(shard, log));

@@ -2,8 +2,7 @@
 
 use core::fmt;
 
-use super::LogOptions;
-use super::format::batch;
+use crate::log::format::batch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogIdentity {
@@ -12,12 +11,6 @@ pub(crate) struct LogIdentity {
     pub(super) lane: u16,
     /// Known once a batch of a circular log was found.
     pub(super) log_id: Option<u32>,
-}
-
-impl LogOptions {
-    pub(super) fn identity(&self) -> LogIdentity {
-        LogIdentity { cluster: self.cluster.0, node: self.node.0, lane: self.lane.0, log_id: None }
-    }
 }
 
 impl LogIdentity {

@@ -3,9 +3,9 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::Log;
-use super::shards::ShardLog;
 use crate::io::Disk;
+use crate::log::Log;
+use crate::log::shards::ShardLog;
 
 impl<D: Disk> Log<D> {
     /// Describes the first condition that does not hold.
@@ -24,7 +24,7 @@ impl<D: Disk> Log<D> {
         }
         for log in &self.shards.logs {
             if let Err(what) = log.check_invariants(head.needed) {
-                return Err(format!("shard {}: {what}: {}", log.shard, self.describe_shard(log.shard)));
+                return Err(format!("shard {}: {what}: {}", log.shard, log.describe()));
             }
         }
         Ok(())

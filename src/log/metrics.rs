@@ -1,9 +1,9 @@
 //! Metrics of a log.
 
-use super::Log;
-use super::space::needed::GARBAGE_DIVISOR;
 use crate::io::Disk;
+use crate::log::Log;
 use crate::log::format::batch;
+use crate::log::space::needed::GARBAGE_DIVISOR;
 use crate::types::ShardId;
 
 /// Used and allowed length of a log.
@@ -112,7 +112,7 @@ impl<D: Disk> Log<D> {
         self.permille(match shard {
             Some(shard) => self.age_bytes(shard),
             // No checkpoint frees the entries that wait for a release.
-            None if self.pinned_by().is_some_and(|oldest| self.needs_release(oldest)) => {
+            None if self.pinned_by().is_some_and(|oldest| self.shard(oldest).needs_release()) => {
                 let others = self.shards.logs.iter().filter(|log| !log.retention.needs_release());
                 others.map(|log| self.age_bytes(log.shard)).max().unwrap_or(0)
             }
@@ -192,22 +192,6 @@ impl<D: Disk> Log<D> {
             self.rewrites.is_active,
             self.rewrites.kept_bytes,
             self.shard_damage().map(|damage| (damage.shard.0, damage.first.0)).collect::<alloc::vec::Vec<_>>(),
-        )
-    }
-
-    /// Describes a shard's entries, for the report of a failed run of the simulator.
-    pub(crate) fn describe_shard(&self, shard: ShardId) -> alloc::string::String {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        alloc::format!(
-            "entries after {} up to {}, released {}, saved {}, droppable {}, needs segment {:?} and {} bytes, keeps {}",
-            log.before,
-            log.last,
-            log.retention.released,
-            log.retention.saved(),
-            log.retention.droppable(),
-            log.oldest_needed_segment(),
-            log.need.bytes,
-            log.need.state_room_bytes,
         )
     }
 }

@@ -53,6 +53,7 @@
 //! # Turns
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
+mod events;
 mod format;
 mod identity;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
@@ -60,6 +61,7 @@ mod invariants;
 mod journal;
 mod metrics;
 mod open;
+mod options;
 mod read;
 mod repair;
 mod shards;
@@ -69,6 +71,7 @@ mod write;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use self::events::{LogEvent, NewEntry, NoRoom, RecoveredShard, RepairNote};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -79,7 +82,6 @@ use self::format::index::{INDEX_WRITE, IndexQueue};
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
-pub(crate) use self::identity::LogIdentity;
 use self::journal::LogJournal;
 pub use self::metrics::{LogMetrics, LogUsage};
 pub use self::open::error::OpenError;
@@ -88,20 +90,20 @@ use self::open::recovery;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::open::salvage;
 pub use self::open::verify;
+pub use self::options::LogOptions;
 use self::read::cache::ReadCache;
 use self::read::recent_batches::RecentBatches;
 pub(crate) use self::repair::OVERDUE_TICKS;
-pub use self::repair::RepairNote;
 pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
 use self::repair::doubts::OpenDoubts;
 pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
-use self::shards::Shards;
 pub(crate) use self::shards::chain::ChainMeans;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::shards::chain::ChainSearch;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
+use self::shards::{ShardLog, Shards};
 use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
@@ -120,113 +122,10 @@ use self::write::window::WriteWindow;
 use crate::io::pool::{BufferPool, Chunk};
 use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full, JOURNAL_WRITE};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
-use crate::types::{ClusterId, Durable, EntryId, Index, KeepRule, LaneId, NodeId, ShardId, Vote};
-
-/// Maximum length in bytes of a disk extent, which one read brings back.
-const FETCH_BYTES: u32 = 1 << 20;
+use crate::types::{EntryId, Index, KeepRule, ShardId};
 
 /// Minimum number of chunks in a log's pool: one for new batches, two for recent ones, one for reads.
 pub const POOL_CHUNKS_MIN: usize = 4;
-
-/// Options for [`Log::open`].
-#[derive(Clone, Debug)]
-pub struct LogOptions {
-    /// Cluster that owns the log. Checked against every batch.
-    pub cluster: ClusterId,
-    /// Node that owns the log. Checked against every batch.
-    pub node: NodeId,
-    /// Lane that owns the log. Checked against every batch.
-    pub lane: LaneId,
-    /// Shards of the lane, ascending.
-    pub shards: Vec<ShardId>,
-    /// Maximum number of segments. When all of them hold entries that are needed, the log is full.
-    pub segments_max: u64,
-    /// Whether to create all segments at once, in the background. Otherwise only one is ready before it is needed.
-    pub preallocate: bool,
-    /// Which entries the log may drop when it is full. In a lane, the charters of the shards decide that.
-    pub reclaim: Reclaim,
-    /// Maximum length of what the lane keeps with all bases together: see [`Log::reclaim_segment`].
-    pub base_state_bytes: usize,
-    /// Random number that identifies the log once it overwrites segments. A log that has one already keeps it. Clients
-    /// must not learn it.
-    pub log_id: u32,
-}
-
-/// One shard's state, as recovered from the disk.
-#[derive(Clone, Debug)]
-pub struct RecoveredShard {
-    /// The shard.
-    pub shard: ShardId,
-    /// Its last vote.
-    pub vote: Durable<Vote>,
-    /// The entry before its first one; the default if the log is whole.
-    pub before: EntryId,
-    /// An index that is certainly committed. Only committed entries are dropped or released.
-    pub committed: Index,
-    /// Its last entry, or `before` if there is none.
-    pub last: Durable<EntryId>,
-    /// The first entry of each term, ascending.
-    pub terms: Vec<EntryId>,
-    /// The members that its log names last, if it does.
-    pub members: Option<NamedMembers>,
-}
-
-/// Error: the log has no room. Nothing was appended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRoom {
-    /// Temporary: writes in flight hold all memory, or the next segment is not ready.
-    #[error("the log has no free memory or segment at the moment; retry later")]
-    Busy,
-    /// Permanent until an operator acts: all segments are full, and options or filesystem allow no other.
-    #[error("the log is full; release old entries")]
-    Full,
-}
-
-/// Event that [`Log::poll`] reports.
-#[derive(Clone, Debug)]
-pub enum LogEvent {
-    /// All entries of this shard up to this one are durable.
-    Entries(ShardId, Durable<EntryId>),
-    /// This vote of this shard is durable.
-    Vote(ShardId, Durable<Vote>),
-    /// Entries that were being fetched may be in memory now: call [`Log::span`] again.
-    Fetched,
-    /// This shard's log now begins after this entry, which was released.
-    Dropped(ShardId, EntryId),
-    /// A read has found damage. The log repairs it.
-    Damaged(DiskError),
-    /// A repair has begun or ended.
-    Repair(RepairNote),
-    /// The disk has no space for the next segment. The log continues until the existing segments are full.
-    NoSpace(DiskError),
-    /// The disk has space for the next segment again.
-    SpaceFreed,
-    /// The disk failed. Nothing more becomes durable on this node.
-    Failed(DiskError),
-}
-
-/// Header fields of a new entry, set by the leader.
-#[derive(Clone, Copy, Debug)]
-pub struct NewEntry {
-    /// Shard of the entry.
-    pub shard: ShardId,
-    /// Term and index. The entry must follow the shard's last one.
-    pub id: EntryId,
-    /// Data, no-op or control record.
-    pub kind: record::RecordKind,
-    /// Combination of [`record::FLAG_MORE`] and [`record::FLAG_CONTINUES`].
-    pub flags: u8,
-    /// Commit timestamp from the engine.
-    pub timestamp: crate::types::Timestamp,
-    /// Epoch from the engine.
-    pub epoch: crate::types::Epoch,
-    /// Session that submitted the entry; 0 disables the detection of duplicates.
-    pub session: u64,
-    /// Number of the submit in its session.
-    pub serial: u64,
-    /// CRC32C of the payload, computed by the submitter and verified on arrival. The log does not compute it again.
-    pub payload_crc: u32,
-}
 
 /// One lane's log over its disk.
 #[derive(Debug)]
@@ -477,14 +376,20 @@ impl<D: Disk> Log<D> {
         self.torn.as_deref()
     }
 
+    /// Returns the log of one shard, to read its facts.
+    #[inline]
+    pub(crate) fn shard(&self, shard: ShardId) -> &ShardLog {
+        &self.shards.logs[self.shards.position_of(shard)]
+    }
+
     /// Returns the shard's first index. Earlier entries were dropped.
     pub fn first(&self, shard: ShardId) -> Index {
-        self.shards.logs[self.shards.position_of(shard)].before.index.next()
+        self.shard(shard).before.index.next()
     }
 
     /// Returns the shard's last entry, durable or not.
     pub fn last(&self, shard: ShardId) -> EntryId {
-        self.shards.logs[self.shards.position_of(shard)].last
+        self.shard(shard).last
     }
 
     /// Returns the sequence of the oldest write that is not durable yet.

@@ -241,7 +241,7 @@ impl Oracle {
     ) {
         let seen = &mut self.observed[node][shard.0 as usize];
         (seen.is_suspended, seen.commit) = (true, Index::ZERO);
-        if log.is_in_doubt(shard) {
+        if log.shard(shard).is_in_doubt() {
             seen.durable = EntryId::default();
             seen.members = Index::ZERO;
             if !log.is_journaled(shard) {

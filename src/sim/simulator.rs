@@ -250,7 +250,7 @@ impl Simulator {
             let (from, to) = env.oracle.on_turn(node, &status, (before, members), |index| lane.term_at(shard, index));
             env.nodes[node].was_only_voter |= lane.members(shard).is_some_and(|it| it.is_only_elector(node_id(node)));
             self.producer.checker.on_turn(env.now_ns, &status, before);
-            let scanned = Decoder(lane.log().base_state(shard)).u64().filter(|_| self.plan.engine);
+            let scanned = Decoder(lane.log().shard(shard).base_state()).u64().filter(|_| self.plan.engine);
             if scanned.is_some_and(|scanned| scanned < lane.log().first(shard).previous().0) {
                 env.oracle.fail(format!("shard {shard}: the base of node {} lacks dropped entries", node + 1));
             }

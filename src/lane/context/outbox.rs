@@ -99,7 +99,7 @@ impl Outbox {
         // A member that this node's configuration lacks cannot be reached.
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == to) else { return };
         let records_bytes = match message {
-            Message::Append { is_beginning: true, .. } => log.base(shard).len(),
+            Message::Append { is_beginning: true, .. } => log.shard(shard).base().len(),
             Message::Append { previous, count, .. } if count > 0 => {
                 let first = previous.index.next();
                 let span = spans.iter().find(|span| (span.first, span.count) == (first, count));
@@ -139,7 +139,7 @@ impl Outbox {
                 frame.push(head.finish());
                 for &PeerMessage { shard, message, .. } in &rest[..count] {
                     match message {
-                        Message::Append { is_beginning: true, .. } => frame.push(log.base(shard)),
+                        Message::Append { is_beginning: true, .. } => frame.push(log.shard(shard).base()),
                         Message::Append { previous, count: count @ 1.., .. } => {
                             log.pieces(shard, previous.index.next(), count, &mut frame);
                         }

@@ -84,7 +84,8 @@ impl LaneStreams {
     /// Returns whether this node's disk needs no entry of the shard up to `through`, because a checkpoint covers them.
     /// If not, the node requests one.
     pub(crate) fn covers<D: Disk>(&self, log: &Log<D>, shard: ShardId, through: Index) -> bool {
-        if log.rule(shard) != KeepRule::Checkpointed || through > Index::ZERO && through <= log.charter(shard).given_up
+        if log.shard(shard).rule() != KeepRule::Checkpointed
+            || through > Index::ZERO && through <= log.shard(shard).charter().given_up
         {
             return true;
         }

@@ -132,7 +132,7 @@ impl ShardSurvey {
     pub(super) fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
         self.answers.forget_deleted(&shard.surveyor(cx));
         self.base_write.take_if(|sequence| cx.log.is_written(*sequence));
-        if cx.log.is_unlinked(shard.id) {
+        if cx.log.shard(shard.id).is_unlinked() {
             self.link(shard, cx, ticks);
         } else if let Some(lost) = self.overdue {
             self.skip_dropped(shard, cx, lost);
@@ -141,7 +141,7 @@ impl ShardSurvey {
         if self.has_guess {
             self.review_guesses(shard, cx);
         }
-        if !cx.log.is_unlinked(shard.id) && self.base_write.is_none() {
+        if !cx.log.shard(shard.id).is_unlinked() && self.base_write.is_none() {
             self.advance_linked(shard, cx);
         }
         shard.awaited = self.awaited(shard, cx);
@@ -165,7 +165,7 @@ impl ShardSurvey {
         let surveyor = shard.surveyor(cx);
         let unheard = self.answers.missing(&surveyor, |peer, _| cx.connected_peers.store_tag(peer).is_some());
         // A peer that is unlinked itself waits for the same nodes.
-        if cx.log.is_unlinked(shard.id) || !unheard.is_empty() {
+        if cx.log.shard(shard.id).is_unlinked() || !unheard.is_empty() {
             return unheard;
         }
         self.answers.missing(&surveyor, |_, sketch| sketch.is_linked)
@@ -233,7 +233,7 @@ impl ShardSurvey {
 
     /// Lowers the floor of a linked shard as far as the answers allow, and ends its doubt at that floor.
     fn advance_linked<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
-        let is_in_doubt = cx.log.is_in_doubt(shard.id);
+        let is_in_doubt = cx.log.shard(shard.id).is_in_doubt();
         if shard.is_suspended && (!is_in_doubt || cx.log.is_journaled(shard.id)) {
             shard.is_suspended = false;
             shard.raft.lower_floor_to_term();
@@ -244,7 +244,7 @@ impl ShardSurvey {
         if is_in_doubt && !shard.raft.is_below_floor() && cx.log.room_for_vote().is_ok() {
             cx.log.end_doubt(shard.id);
         }
-        if !cx.log.is_in_doubt(shard.id) {
+        if !cx.log.shard(shard.id).is_in_doubt() {
             shard.raft.lower_floor(EntryId::default());
         }
     }
@@ -329,7 +329,7 @@ impl ShardSurvey {
 impl Shard {
     /// Returns whether the log is unlinked or in doubt.
     pub(super) fn is_unsure<P: Platform>(&self, cx: &Context<P>) -> bool {
-        cx.log.is_unlinked(self.id) || cx.log.is_in_doubt(self.id)
+        cx.log.shard(self.id).is_unlinked() || cx.log.shard(self.id).is_in_doubt()
     }
 
     fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
@@ -342,7 +342,7 @@ impl Shard {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
         sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
-        if self.is_suspended && cx.log.is_in_doubt(self.id) && !cx.log.is_journaled(self.id) {
+        if self.is_suspended && cx.log.shard(self.id).is_in_doubt() && !cx.log.is_journaled(self.id) {
             sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
         }
         if sketch.in_force.index == 0 {

@@ -74,8 +74,8 @@ impl Surveys {
             "shard {}: suspended {}, unlinked {}, in doubt {}; lacks entries {}, awaits {}; {ends:?}",
             shard.id,
             shard.is_suspended,
-            log.is_unlinked(shard.id),
-            log.is_in_doubt(shard.id),
+            log.shard(shard.id).is_unlinked(),
+            log.shard(shard.id).is_in_doubt(),
             shard.raft.lacks_entries(),
             shard.awaited,
         ))
@@ -186,14 +186,14 @@ impl Surveys {
         let shard = shards[position].id;
         let round = survey.round;
         // These sketches must be recent: a peer may have got further entries, or dropped some.
-        let from = cx.log.unlinked_from(shard).or(survey.overdue);
+        let from = cx.log.shard(shard).unlinked_from().or(survey.overdue);
         let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
         if is_recent && survey.answers.has_answered(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
             return true;
         }
         // A floor depends on the terms of the peer's later entries.
-        let committed = cx.log.is_in_doubt(shard).then(|| shards[position].raft.commit());
-        let from = cx.log.unlinked_from(shard).or(from.into_iter().chain(committed).min());
+        let committed = cx.log.shard(shard).is_in_doubt().then(|| shards[position].raft.commit());
+        let from = cx.log.shard(shard).unlinked_from().or(from.into_iter().chain(committed).min());
         let is_sent = send(link, peer, RepairMessage::Survey { shard, round, from: from.unwrap_or(Index(u64::MAX)) });
         self.due.extend((!is_sent).then_some((position, peer)));
         is_sent

@@ -18,7 +18,7 @@ impl Shard {
         let end = cx.log.end_offset();
         let peer = &mut cx.catch_ups.peers[slot];
         let is_needed = self.raft.needs_follower(to, lagging, cx.now);
-        let is_awaited = is_needed && self.awaits_followers() && cx.log.is_within_one_read(self.id, index);
+        let is_awaited = is_needed && self.awaits_followers() && cx.log.shard(self.id).is_within_one_read(index);
         let keeps_up = !lagging.contains(to)
             && cx.now >= peer.surveyed_at
             && end <= cx.log.offset_of(self.id, index) + ROUND_BYTES_MAX;

@@ -59,6 +59,7 @@ impl Shard {
             return None;
         }
         let unread = submit.timestamp.0;
-        (unread > 0 && cx.log.last_state_part(self.id).0 >= unread).then_some(Outcome::Busy(BusyReason::Earlier))
+        (unread > 0 && cx.log.shard(self.id).last_state_part().0 >= unread)
+            .then_some(Outcome::Busy(BusyReason::Earlier))
     }
 }

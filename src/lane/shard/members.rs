@@ -140,7 +140,7 @@ impl Shard {
     /// Puts the members in force that the log names last.
     pub(crate) fn update_members<P: Platform>(&mut self, cx: &mut Context<P>) {
         let unnamed = NamedMembers { index: 0, members: cx.options.members };
-        let NamedMembers { index, members } = cx.log.members(self.id).unwrap_or(unnamed);
+        let NamedMembers { index, members } = cx.log.shard(self.id).members().unwrap_or(unnamed);
         if (Index(index), &members) != (self.raft.members_index(), self.raft.members()) {
             self.raft.set_members(cx.now, Index(index), members);
             self.balance.restart(cx.now);
@@ -156,7 +156,8 @@ impl Shard {
 #[cold]
 pub(in crate::lane) fn adopt_repaired_members<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     for shard in shards {
-        if !cx.log.is_unlinked(shard.id) && cx.log.members_index(shard.id) > shard.raft.members_index() {
+        if !cx.log.shard(shard.id).is_unlinked() && cx.log.shard(shard.id).members_index() > shard.raft.members_index()
+        {
             shard.update_members(cx);
         }
     }

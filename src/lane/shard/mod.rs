@@ -392,7 +392,7 @@ impl Shard {
         for (to, mut message) in cx.effects.messages.drain(..) {
             if let Message::Append { count: 0, released, .. } = &mut message {
                 let requested = if term == self.raft.term() { requested } else { Index::ZERO };
-                *released = cx.log.released(self.id).max(requested);
+                *released = cx.log.shard(self.id).released().max(requested);
             }
             if is_spent
                 && let Message::AppendAccepted(ack) = &mut message
@@ -423,7 +423,7 @@ impl Shard {
             cx.log.append_replicated(self.id, &records[skipped..]);
             cx.latencies.watch_disk(self.position, self.raft.last(), cx.now);
         }
-        if plan.truncate_after.is_some() || cx.log.members_index(self.id) != self.raft.members_index() {
+        if plan.truncate_after.is_some() || cx.log.shard(self.id).members_index() != self.raft.members_index() {
             self.update_members(cx);
         }
     }

@@ -308,7 +308,7 @@ fn serve_read<P: Platform>(
             return true;
         }
         ReadContent::Records => {}
-        ReadContent::Base => return send_whole(&cx.clients, client, &whole, cx.log.base(shard), transport),
+        ReadContent::Base => return send_whole(&cx.clients, client, &whole, cx.log.shard(shard).base(), transport),
         ReadContent::Addresses => {
             let list = &*cx.options.addresses;
             return send_whole(&cx.clients, client, &Reply::Addresses { request, list }, list.as_bytes(), transport);
@@ -368,7 +368,7 @@ fn misses_records<P: Platform>(cx: &Context<P>, source: &Shard, read: LogRead, t
     let dropped = last_dropped(&cx.log, source.id);
     // An engine reads all shards, and must not wait for a checkpoint of a machine's commands.
     let is_engine = cx.is_stream(source.id) && cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
-    first_record <= dropped.min(cx.log.last_dropped_record(source.id))
+    first_record <= dropped.min(cx.log.shard(source.id).last_dropped_record())
         && (!is_engine || dropped > source.charter.in_force.foreign_through())
 }
 

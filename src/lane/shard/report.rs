@@ -92,7 +92,7 @@ impl Shard {
     /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
     pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
         let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
-        let has_state = cx.streams.is_some() && cx.log.holds_state(self.id);
+        let has_state = cx.streams.is_some() && cx.log.shard(self.id).holds_state();
         let of_engine = if cx.has_bundles() || has_state { BUNDLED_LOG_VERSION } else { 0 };
         cx.log.needed_format().max(of_gateway).max(of_engine)
     }
@@ -115,7 +115,7 @@ impl Shard {
             node: cx.facts,
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),
-            released: cx.log.released(self.id).0,
+            released: cx.log.shard(self.id).released().0,
             awaited: self.awaited,
             ..HealthReport::default()
         };
@@ -156,7 +156,7 @@ impl Shard {
             self.report_engines(cx, &mut report);
         }
         report.note(Symptom::HasBundles, cx.has_bundles());
-        report.note(Symptom::HoldsState, cx.log.holds_state(self.id));
+        report.note(Symptom::HoldsState, cx.log.shard(self.id).holds_state());
         report.note(Symptom::AcceptsShrinks, true);
         self.report_charter(cx, &mut report);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));

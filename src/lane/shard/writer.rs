@@ -81,10 +81,10 @@ impl StateSearch {
         let before = log.first(shard).previous();
         let mut index = to;
         loop {
-            index = log.last_record_through(shard, index);
+            index = log.shard(shard).last_record_through(index);
             if index <= self.through.max(before) {
                 let is_known = self.through > before;
-                return Ok(if is_known { self.state } else { WriterState::of_base(log.base_state(shard)) });
+                return Ok(if is_known { self.state } else { WriterState::of_base(log.shard(shard).base_state()) });
             }
             if self.passed.contains(&index.0) {
                 index = Index(self.passed.start - 1);

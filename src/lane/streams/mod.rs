@@ -79,7 +79,7 @@ impl LaneStreams {
         if shard.stream.reported >= commit {
             return;
         }
-        if cx.log.last_droppable(shard.id) > shard.stream.last_used && !cx.log.needs_release(shard.id) {
+        if cx.log.shard(shard.id).last_droppable() > shard.stream.last_used && !cx.log.shard(shard.id).needs_release() {
             self.keep_idle_state(shard);
         }
         let LaneStreams { table, registry, .. } = self;

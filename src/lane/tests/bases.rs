@@ -88,7 +88,7 @@ impl LateFollower {
 fn leader_can_release_entries_only_without_an_engine() {
     for (serves_engine, released) in [(false, 1), (true, 0)] {
         let follower = LateFollower::new(serves_engine);
-        assert_eq!(follower.bench.lane.context.log.released(ShardId(0)), Index(released));
+        assert_eq!(follower.bench.lane.context.log.shard(ShardId(0)).released(), Index(released));
     }
     assert_eq!(LateFollower::new(false).begin(&[]), Index(41));
 }
@@ -253,7 +253,7 @@ fn later_records_make_a_dropped_no_op_require_no_checkpoint() {
         let log = &bench.lane.context.log;
         assert_eq!(log.first(ShardId(1)), Index(2));
         assert_eq!(table.missing_checkpoint(), None, "this node needs no checkpoint of the no-op");
-        let needed = LaneStreams::check_base(ShardId(1), Index(1), log.base_state(ShardId(1)));
+        let needed = LaneStreams::check_base(ShardId(1), Index(1), log.shard(ShardId(1)).base_state());
         assert_eq!(needed, Some(Index::ZERO), "a new member or a restarted engine needs none either");
     }
 }
@@ -269,14 +269,14 @@ fn follower_keeps_no_ops_that_its_state_counts_as_used() {
     follower.deliver(40, false, 1, 0, &noop);
     follower.deliver(41, false, 0, 0, &[]);
     assert_eq!(follower.bench.lane.status(ShardId(0)).unwrap().commit, Index(41));
-    assert_eq!(follower.bench.lane.context.log.last_droppable(ShardId(0)), Index(40));
+    assert_eq!(follower.bench.lane.context.log.shard(ShardId(0)).last_droppable(), Index(40));
 }
 
 #[test]
 fn reader_passes_over_the_first_entry_although_the_base_counts_it_as_a_record() {
     let mut follower = LateFollower { bench: Bench::with_voters(3, 16), table: None };
     follower.deliver(1, true, 0, 0, &base_after(1, &[]));
-    assert_eq!(follower.bench.lane.context.log.last_dropped_record(ShardId(0)), Index(1));
+    assert_eq!(follower.bench.lane.context.log.shard(ShardId(0)).last_dropped_record(), Index(1));
     let read = Request::Read { request: 1, shard: ShardId(0), from: Index(1), bytes_max: 1, wait: false };
     follower.bench.send(ALICE, &[read]);
     follower.bench.take_turns(4);

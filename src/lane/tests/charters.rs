@@ -50,7 +50,7 @@ impl Bench {
 
     fn purpose(&mut self) -> Purpose {
         self.lane.shards[1].review_charter(&mut self.lane.context);
-        self.lane.log().charter(SHARD).purpose
+        self.lane.log().shard(SHARD).charter().purpose
     }
 
     fn try_use(&mut self, usage: ShardUse) -> char {
@@ -124,9 +124,9 @@ fn former_topic_beside_an_engine_is_kept_until_it_is_given_up() {
     let mut bench = Bench::with_purpose(Purpose::Partition, true);
     assert_eq!([CharterChange::GiveUp, CharterChange::DropOldest].map(|change| bench.try_change(change)), ['I'; 2]);
     bench.lane.reserve_shards(0..0);
-    assert_eq!((bench.try_use(ShardUse::Record), bench.lane.log().rule(SHARD)), ('F', KeepRule::Released));
+    assert_eq!((bench.try_use(ShardUse::Record), bench.lane.log().shard(SHARD).rule()), ('F', KeepRule::Released));
     assert_eq!((bench.try_change(CharterChange::GiveUp), bench.purpose()), ('+', Purpose::Open));
-    assert!(!bench.lane.log().has_records(SHARD));
+    assert!(!bench.lane.log().shard(SHARD).has_records());
     assert_eq!(bench.try_use(ShardUse::Register), '+');
 }
 
@@ -144,7 +144,10 @@ fn write_into_a_former_topic_gives_up_none_of_its_records() {
     bench.lane.reserve_shards(0..0);
     assert_eq!((bench.try_use(ShardUse::Record), bench.purpose()), ('+', Purpose::Open));
     assert_eq!(bench.try_change(CharterChange::GiveUp), '+');
-    assert_eq!([bench.lane.log().charter(SHARD).given_up, bench.lane.log().released(SHARD)], [Index::ZERO; 2]);
+    assert_eq!(
+        [bench.lane.log().shard(SHARD).charter().given_up, bench.lane.log().shard(SHARD).released()],
+        [Index::ZERO; 2]
+    );
 }
 
 #[test]

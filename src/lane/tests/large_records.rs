@@ -52,7 +52,7 @@ fn release_ends_between_two_records_that_are_only_on_the_disk() {
     for (through, released) in [(5, 2), (30, 6), (46, 46)] {
         bench.send(BOB, &[release(9, through)]);
         bench.await_commits(1);
-        assert_eq!(bench.lane.context.log.released(SHARD), Index(released));
+        assert_eq!(bench.lane.context.log.shard(SHARD).released(), Index(released));
     }
 }
 
@@ -65,7 +65,7 @@ fn release_spares_the_record_that_is_being_appended() {
     }
     bench.send(BOB, &[release(2, bench.lane.status(SHARD).unwrap().commit.0)]);
     assert_eq!(bench.await_commits(2), [1, 2]);
-    assert_eq!(bench.lane.context.log.released(SHARD), Index(1));
+    assert_eq!(bench.lane.context.log.shard(SHARD).released(), Index(1));
 }
 
 #[test]

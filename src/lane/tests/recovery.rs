@@ -50,7 +50,7 @@ fn trio_with_a_journal_and_a_doubt() -> Trio {
 }
 
 fn is_in_doubt(trio: &Trio, node: usize) -> bool {
-    trio.lanes[node].context.log.is_in_doubt(SHARD)
+    trio.lanes[node].context.log.shard(SHARD).is_in_doubt()
 }
 
 fn has_leader(trio: &Trio, nodes: core::ops::Range<usize>) -> bool {

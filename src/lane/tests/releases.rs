@@ -129,7 +129,7 @@ fn releases_and_changes_of_members_wait_while_a_legacy_peer_is_connected() {
     bench.send(ALICE, &[release, Request::SetMembers { request: 2, shard, voters, learners }]);
     let busy = Outcome::Busy(BusyReason::Earlier);
     assert_eq!(bench.run_and_receive(ALICE), [(1, busy), (2, busy)]);
-    assert_eq!(bench.lane.context.log.released(shard), Index::ZERO);
+    assert_eq!(bench.lane.context.log.shard(shard).released(), Index::ZERO);
     let voters = bench.lane.shards[0].raft.members().voters;
     bench.send(ALICE, &[Request::SetMembers { request: 3, shard, voters, learners }]);
     assert_eq!(bench.run_and_receive(ALICE), [(3, Outcome::Accepted)], "the present members need no entry");

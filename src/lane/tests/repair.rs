@@ -216,7 +216,7 @@ fn trio_with_a_hole_before_the_bases() -> (Trio, EntryId) {
 #[test]
 fn base_of_a_follower_comes_with_its_charter() {
     let (shard, (mut trio, before)) = (ShardId(0), trio_with_a_hole_before_the_bases());
-    let charters = |trio: &Trio| [1, 2].map(|node| trio.lanes[node].log().charter(shard));
+    let charters = |trio: &Trio| [1, 2].map(|node| trio.lanes[node].log().shard(shard).charter());
     assert_eq!(charters(&trio).map(|charter| charter.is_declared()), [true, false]);
     trio.cuts = vec![(0, 2)];
     trio.run_until(10 * TIMEOUT, |trio| trio.lanes[2].before(shard) == Some(before));

@@ -1,11 +1,11 @@
 //! Header of a batch: encoding and checks. [The log's docs](crate::log) show its fields.
 
-use crate::types::{crc32c, crc32c_append};
 use bytemuck::{Pod, Zeroable};
 
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, LOG_FORMAT_VERSION, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES};
-use crate::log::LogIdentity;
-use crate::log::record::{self, RecordError};
+use crate::log::format::record::{self, RecordError};
+use crate::log::identity::LogIdentity;
+use crate::types::{crc32c, crc32c_append};
 
 pub(in crate::log) const HEADER_BYTES: usize = 64;
 

@@ -26,14 +26,15 @@ use bytemuck::{Pod, Zeroable};
 
 use crate::io::{Disk, DiskError, DiskWrite, SegmentId, SegmentSource};
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::log::Log;
 use crate::log::format::batch::{BatchHeader, REWRITTEN_LOG};
 use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
+use crate::log::format::record::RecordError;
+use crate::log::open::error::OpenError;
 use crate::log::open::scan::Scanner;
-use crate::log::record::RecordError;
 use crate::log::shards::Shards;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{Log, OpenError};
 use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId, Term, Vote, WriteSequence, crc32c};
 
 /// Sequence of writes that hold an index. No batch reaches it.

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::limits::{BLOCK_BYTES_MAX, RECORD_ALIGN_BYTES};
-use crate::log::LogIdentity;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
-use crate::log::record::{self, RecordError, RecordHeader, RecordRef};
+use crate::log::format::record::{self, RecordError, RecordHeader, RecordRef};
+use crate::log::identity::LogIdentity;
 use crate::log::shards::disk_extent::ReadRegion;
 use crate::log::shards::memory_extent::LogPosition;
 

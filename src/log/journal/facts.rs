@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use crate::limits::{INDEX_MAX, TERM_MAX};
-use crate::log::NamedMembers;
+use crate::log::format::members::NamedMembers;
 use crate::log::shards::ShardLog;
 use crate::log::shards::sketch::{CONTINUES, LogSketch, NAMED, TermMembers, TermRun};
 use crate::types::{Charter, EntryId, Index, Members, NodeId, ShardId, Term, Vote};

@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::LogIdentity;
+use crate::log::identity::LogIdentity;
 use crate::types::crc32c;
 
 /// Frames begin at multiples of this length, so that no write touches the block of an earlier frame.

@@ -16,11 +16,13 @@ use alloc::vec::Vec;
 
 use self::facts::{JournalFact, ShardFacts, precedes};
 use self::frames::{FRAME_ALIGNMENT, FactsKind};
-use super::shards::sketch::{LogSketch, TermMembers};
-use super::shards::term_tree::TermTree;
-use super::shards::{ShardLog, Shards};
-use super::{Log, LogIdentity, RecoveredShard};
 use crate::io::{Disk, JournalWrite};
+use crate::log::Log;
+use crate::log::events::RecoveredShard;
+use crate::log::identity::LogIdentity;
+use crate::log::shards::sketch::{LogSketch, TermMembers};
+use crate::log::shards::term_tree::TermTree;
+use crate::log::shards::{ShardLog, Shards};
 use crate::types::{Charter, EntryId, NodeId, ShardId, Vote};
 
 /// A copy has room for at least this many times its snapshot, so that snapshots are rare.
@@ -187,11 +189,6 @@ impl<D: Disk> Log<D> {
     /// Describes the terms and members that the journal knows of a covered shard.
     pub(super) fn journal_sketch(&self, position: usize) -> Option<LogSketch> {
         self.journal.shards.get(position)?.as_ref().map(ShardFacts::sketch)
-    }
-
-    /// Returns the shard's charter.
-    pub(crate) fn charter(&self, shard: ShardId) -> Charter {
-        self.shards.logs[self.shards.position_of(shard)].retention.charter
     }
 
     /// Stores the shard's charter, before the open batch and all later batches. [`Log::set_rule`] applies it.

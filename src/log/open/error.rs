@@ -3,7 +3,8 @@
 use alloc::string::String;
 
 use crate::io::DiskError;
-use crate::log::{Gap, format::batch};
+use crate::log::format::batch;
+use crate::log::open::gap::Gap;
 
 /// Reason why a log does not open. The disk is unchanged.
 #[derive(Clone, Debug, thiserror::Error)]

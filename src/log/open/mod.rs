@@ -6,10 +6,8 @@ pub(super) mod error;
 pub(super) mod gap;
 mod lost_end;
 pub(super) mod recovery;
-mod replay;
+pub(super) mod replay;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) mod salvage;
 pub(super) mod scan;
 pub mod verify;
-
-pub(super) use self::replay::describe_end;

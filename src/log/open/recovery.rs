@@ -28,19 +28,23 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::cases::EndKind;
-use super::gap::Gap;
-use super::replay::{LogReplay, ReplayEnd, describe_end};
-use super::scan::{BatchStatus, ScanPosition, Scanner};
 use crate::io::Disk;
 use crate::io::pool::BufferPool;
+use crate::log::events::RecoveredShard;
 use crate::log::format::batch::CIRCULAR_LOG;
 use crate::log::format::index::{IndexQueue, IndexTrust};
+use crate::log::identity::LogIdentity;
+use crate::log::open::cases::EndKind;
+use crate::log::open::error::OpenError;
+use crate::log::open::gap::Gap;
+use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
+use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
+use crate::log::options::LogOptions;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{ClosingMark, LogIdentity, LogOptions, OpenError, RecoveredShard};
+use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, Durable, FlushProof, Index, Term, WriteSequence};
 
 pub(in crate::log) struct RecoveredLog {

@@ -11,6 +11,8 @@ use core::ops::Range;
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
 use crate::log::format::index::IndexTrust;
+use crate::log::format::record::{self, RecordHeader};
+use crate::log::identity::LogIdentity;
 use crate::log::journal::term_trees;
 use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::EndKind;
@@ -18,12 +20,12 @@ use crate::log::open::gap::Gap;
 use crate::log::open::recovery::finish_replay;
 use crate::log::open::replay::LogReplay;
 use crate::log::open::scan::{Scanner, describe_position};
+use crate::log::options::LogOptions;
 use crate::log::read::search::read_region;
-use crate::log::record::{self, RecordHeader};
 use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{ClosingMark, LogIdentity, LogOptions};
+use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term};
 
 /// The readable part of a log.

@@ -10,9 +10,10 @@ use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX};
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, VERSION};
 use crate::log::format::index::{SegmentIndex, index_offset};
-use crate::log::record::RecordError;
+use crate::log::format::record::RecordError;
+use crate::log::identity::LogIdentity;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{ClosingMark, LogIdentity};
+use crate::log::write::proof::ClosingMark;
 
 /// Length of one read from the disk, unless a batch is longer.
 const READ_BYTES: u64 = 1 << 20;

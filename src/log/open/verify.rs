@@ -7,17 +7,20 @@ use alloc::vec::Vec;
 
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentSource};
+use crate::log::format::record;
 use crate::log::open::cases::EndKind;
+use crate::log::open::error::OpenError;
 use crate::log::open::gap::Gap;
 use crate::log::open::recovery;
 use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
 use crate::log::open::scan::{BatchStatus, ScanPosition, Scanner};
+use crate::log::options::LogOptions;
 use crate::log::repair::mend::MendedBatch;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{ClosingMark, LogOptions, OpenError, record};
+use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Way in which a log ends.

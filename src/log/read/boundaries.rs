@@ -3,7 +3,7 @@
 use crate::io::Disk;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::Log;
-use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
+use crate::log::format::record::{FLAG_CONTINUES, FLAG_MORE};
 use crate::types::{Index, ShardId};
 
 /// The knowledge about one flag of an entry.
@@ -19,7 +19,7 @@ impl<D: Disk> Log<D> {
     /// Lowers `through` until no record has parts on both sides of it, or to the released entries. A damaged entry
     /// counts as a part. Returns false if the search waits for the disk: call it again with the lowered index.
     pub(crate) fn lower_to_record_end(&mut self, shard: ShardId, through: &mut Index) -> bool {
-        let lowest = self.first(shard).max(self.released(shard).next());
+        let lowest = self.first(shard).max(self.shard(shard).released().next());
         while (lowest..self.last(shard).index).contains(through) {
             let is_inside = match self.flag_of(shard, through.next(), FLAG_CONTINUES) {
                 EntryFlag::Damaged => self.flag_of(shard, *through, FLAG_MORE),
@@ -49,7 +49,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns a flag of a record's entry, and fetches the entry if necessary.
     fn flag_of(&mut self, shard: ShardId, index: Index, flag: u8) -> EntryFlag {
-        if self.last_record_through(shard, index) < index {
+        if self.shard(shard).last_record_through(index) < index {
             return EntryFlag::Clear;
         }
         match self.peek(shard, index).or_else(|| self.unreadable_header(shard, index)) {

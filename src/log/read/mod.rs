@@ -8,8 +8,9 @@ pub(super) mod search;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::log::format::record;
 use crate::log::shards::memory_extent::MemoryExtent;
-use crate::log::{Health, Log, record};
+use crate::log::{Health, Log};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId, Term};
 
@@ -237,7 +238,7 @@ impl<D: Disk> Log<D> {
         use record::WriterState;
         let first = self.first(shard);
         let found = self.has_writers().then(|| self.read_last(shard, first, |header, _| WriterState::of_entry(header)));
-        found.flatten().unwrap_or(WriterState::of_base(self.base_state(shard))) != WriterState::Plain
+        found.flatten().unwrap_or(WriterState::of_base(self.shard(shard).base_state())) != WriterState::Plain
     }
 
     /// Returns the last value that `pick` finds among the whole entries from `first` up to the last data entry.

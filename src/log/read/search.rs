@@ -6,9 +6,9 @@ use core::num::NonZeroU32;
 use core::ops::Range;
 
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
-use crate::log::LogIdentity;
 use crate::log::format::batch::{BatchHeader, HEADER_BYTES};
-use crate::log::record::{self, RecordError, RecordHeader};
+use crate::log::format::record::{self, RecordError, RecordHeader};
+use crate::log::identity::LogIdentity;
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::rewritten::push_copy;

@@ -7,9 +7,9 @@ use core::ops::Range;
 
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentId, SegmentSource};
-use crate::log::LogOptions;
-use crate::log::open::describe_end;
+use crate::log::open::replay::describe_end;
 use crate::log::open::scan::{BatchStatus, Evidence, ScanPosition, Scanner};
+use crate::log::options::LogOptions;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 

@@ -9,6 +9,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::log::Log;
+use crate::log::events::RecoveredShard;
 use crate::log::format::batch::NUMBERED_LOG;
 use crate::log::open::recovery::recovered_shard;
 use crate::log::shards::Shards;
@@ -17,7 +19,6 @@ use crate::log::shards::lost_runs::LostRun;
 use crate::log::shards::sketch::LogSketch;
 use crate::log::space::retention::RetentionEvent;
 use crate::log::write::head::Priority;
-use crate::log::{Log, RecoveredShard};
 use crate::types::{ClusterId, FlushProof, Index, ShardId};
 
 /// The number of such shards.
@@ -45,16 +46,6 @@ impl OpenDoubts {
 }
 
 impl<D: Disk> Log<D> {
-    /// Returns whether a start has not found the terms of all entries of the shard. Its log is empty meanwhile.
-    pub(crate) fn is_unlinked(&self, shard: ShardId) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].is_unlinked()
-    }
-
-    /// Returns whether the shard may have lost its last entries or its last vote.
-    pub(crate) fn is_in_doubt(&self, shard: ShardId) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].is_in_doubt
-    }
-
     /// Returns the highest term of a shard that is in doubt and has no journal, if there is such a shard.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn doubtful_term(&self) -> Option<crate::types::Term> {
@@ -91,12 +82,6 @@ impl<D: Disk> Log<D> {
             sketch.lost.push(LostRun { previous_term, term: read.term, first: held.start, last: held.end - 1 });
         }
         sketch
-    }
-
-    /// Returns the index from which on an unlinked shard needs the sketches of its peers.
-    pub(crate) fn unlinked_from(&self, shard: ShardId) -> Option<Index> {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        log.is_unlinked().then_some(log.newest_base.index)
     }
 
     /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice. The base is

@@ -12,17 +12,19 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::decay::{DamagedContent, FoundDamage};
-use super::{REPAIR_WRITE, RepairIo, RepairNote, RepairWrites};
 use crate::io::{Disk, DiskWrite, SegmentId};
+use crate::log::Log;
+use crate::log::events::{LogEvent, RepairNote};
 use crate::log::format::batch::BatchHeader;
+use crate::log::format::record;
 use crate::log::open::bridge::split_by_segment;
+use crate::log::repair::decay::{DamagedContent, FoundDamage};
+use crate::log::repair::{REPAIR_WRITE, RepairIo, RepairWrites};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
-use crate::log::{Log, LogEvent, record};
 use crate::types::Index;
 
 /// Maximum number of holes at which the log works at a time. The scrubber's next pass finds the rest again.

@@ -8,10 +8,10 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::io::{DiskError, SegmentSource};
-use crate::log::LogIdentity;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, MAGIC, extend_digest};
+use crate::log::format::record::{self, RecordError, RecordHeader, RecordKind, RecordRef};
+use crate::log::identity::LogIdentity;
 use crate::log::open::scan::{ScanPosition, Scanner};
-use crate::log::record::{self, RecordError, RecordHeader, RecordKind, RecordRef};
 use crate::types::crc32c;
 
 /// The polynomial of CRC32C, reflected.

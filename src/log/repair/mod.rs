@@ -35,10 +35,11 @@ use self::window::RepairWindow;
 use crate::io::pool::Chunk;
 use crate::io::{Disk, DiskRead, DiskWrite, Full, SegmentId};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
+use crate::log::Log;
+use crate::log::events::{LogEvent, RepairNote};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
-use crate::log::record::{self, RecordHeader};
+use crate::log::format::record::{self, RecordHeader};
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::{Log, LogEvent};
 use crate::types::{EntryId, NodeId, ShardId, WriteSequence};
 
 /// Sequence of the writes of a repair. No batch reaches it.
@@ -63,20 +64,6 @@ const REPEATS_PER_TICK: usize = 4;
 pub(crate) const OVERDUE_TICKS: u32 = 3;
 
 const _: () = assert!(2 * BATCH_BYTES_MAX <= CHUNK_BYTES, "a chunk holds every batch that can cover a position");
-
-/// A step in the repair of a log, described for an operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RepairNote {
-    /// The log has found damage, and repairs it.
-    Found(String),
-    /// The repair is on the disk.
-    Repaired(String),
-    /// The damage cannot be repaired.
-    Failed(String),
-    /// No peer has sent a copy of damaged entries so far.
-    Waiting(String),
-}
 
 /// The repairs of a log.
 #[derive(Debug, Default)]

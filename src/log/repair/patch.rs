@@ -9,19 +9,21 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::holes::LogHole;
-use super::unreadable::DamagedRead;
-use super::{OVERDUE_TICKS, RepairNote};
 use crate::io::Disk;
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::Log;
+use crate::log::events::{LogEvent, RepairNote};
+use crate::log::format::members::NamedMembers;
+use crate::log::format::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::repair::OVERDUE_TICKS;
+use crate::log::repair::holes::LogHole;
+use crate::log::repair::unreadable::DamagedRead;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::COPY_BYTES;
 use crate::log::write::rewrite::StagedRun;
-use crate::log::{Log, LogEvent, NamedMembers};
 use crate::types::{EntryId, Index, KeepRule, NodeId, ShardId, Term};
 
 /// Maximum number of requests without an answer: for one range of entries, and for all.

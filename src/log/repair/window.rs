@@ -1,10 +1,10 @@
 //! Finds the damaged batch in the bytes that a repair has read.
 
-use super::mend;
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::LogIdentity;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader};
+use crate::log::identity::LogIdentity;
 use crate::log::open::scan::ScanPosition;
+use crate::log::repair::mend;
 use crate::log::shards::memory_extent::LogPosition;
 
 /// The part of a segment that a repair reads.

@@ -10,9 +10,12 @@ use core::ops::Range;
 
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES};
+use crate::log::identity::LogIdentity;
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
-use crate::log::{FETCH_BYTES, LogIdentity};
 use crate::types::{EntryId, Index, Term};
+
+/// Maximum length in bytes of a disk extent, which one read brings back.
+pub(in crate::log) const FETCH_BYTES: u32 = 1 << 20;
 
 /// Range of a batch in its segment.
 #[derive(Clone, Copy, Debug)]

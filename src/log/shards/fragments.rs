@@ -11,15 +11,15 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::disk_extent::DiskExtent;
-use super::memory_extent::LogPosition;
-use super::non_records::NonRecords;
-use super::rewritten::{ReplayedCopies, push_copy};
-use super::sketch::{BASE, COMMITTED, CONTINUES, LOOSE, LogSketch, NAMED, TermMembers, TermRun};
-use super::{ShardLog, Shards};
 use crate::limits::{INDEX_MAX, TERM_MAX};
-use crate::log::NamedMembers;
-use crate::log::record::{self, LogTail, RecordHeader, RecordKind, RecordRef};
+use crate::log::format::members::NamedMembers;
+use crate::log::format::record::{self, LogTail, RecordHeader, RecordKind, RecordRef};
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::non_records::NonRecords;
+use crate::log::shards::rewritten::{ReplayedCopies, push_copy};
+use crate::log::shards::sketch::{BASE, COMMITTED, CONTINUES, LOOSE, LogSketch, NAMED, TermMembers, TermRun};
+use crate::log::shards::{ShardLog, Shards};
 use crate::types::{EntryId, Index, Term, Vote};
 
 /// Consecutive entries that a shard's log once had.
@@ -90,7 +90,7 @@ impl ShardLog {
         }
     }
 
-    pub(in crate::log) fn is_unlinked(&self) -> bool {
+    pub(crate) fn is_unlinked(&self) -> bool {
         self.fragments.as_ref().is_some_and(|fragments| fragments.is_unlinked)
     }
 

@@ -6,16 +6,16 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::chain::{ChainMeans, ChainSearch, TermChain};
-use super::disk_extent::DiskExtent;
-use super::fragments::{LogFragment, ShardFragments};
-use super::memory_extent::LogPosition;
-use super::patches::subtract;
-use super::sketch::{BASE, LOOSE, LOST_TERMS_MAX, LogSketch};
-use super::{ShardLog, Shards};
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::BaseContent;
-use crate::log::record;
+use crate::log::format::members::BaseContent;
+use crate::log::format::record;
+use crate::log::shards::chain::{ChainMeans, ChainSearch, TermChain};
+use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::fragments::{LogFragment, ShardFragments};
+use crate::log::shards::memory_extent::LogPosition;
+use crate::log::shards::patches::subtract;
+use crate::log::shards::sketch::{BASE, LOOSE, LOST_TERMS_MAX, LogSketch};
+use crate::log::shards::{ShardLog, Shards};
 use crate::types::{ClusterId, EntryId, Index};
 
 impl Shards {

@@ -11,6 +11,7 @@ pub(super) mod lost_runs;
 pub(super) mod memory_extent;
 pub(super) mod non_records;
 pub(super) mod patches;
+mod queries;
 pub(super) mod rewritten;
 pub(super) mod sketch;
 pub(super) mod term_tree;
@@ -21,16 +22,16 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
 
+use self::disk_extent::{BatchRange, DiskExtent};
+use self::fragments::ShardFragments;
+use self::memory_extent::{LogPosition, MemoryExtent};
+use self::non_records::{NonRecords, RUN_BYTES};
+use self::patches::ShardPatches;
+use self::rewritten::ReplayedCopies;
 use crate::limits::SHARDS_MAX;
-use crate::log::OpenError;
 use crate::log::format::members::{BaseContent, MembersHistory};
-use crate::log::record::{self, LogTail, RecordHeader, WriterState};
-use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
-use crate::log::shards::fragments::ShardFragments;
-use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
-use crate::log::shards::non_records::{NonRecords, RUN_BYTES};
-use crate::log::shards::patches::ShardPatches;
-use crate::log::shards::rewritten::ReplayedCopies;
+use crate::log::format::record::{self, LogTail, RecordHeader, WriterState};
+use crate::log::open::error::OpenError;
 use crate::log::space::retention::ShardRetention;
 use crate::log::write::needed::ShardNeed;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
@@ -38,10 +39,8 @@ use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
 /// Minimum capacity that a shard keeps for memory extents.
 const EXTENTS_CAPACITY_MIN: usize = 64;
 
-const _: () = assert!(SHARDS_MAX as usize <= u32::MAX as usize);
-
 #[derive(Debug)]
-pub(in crate::log) struct ShardLog {
+pub(crate) struct ShardLog {
     pub(in crate::log) shard: ShardId,
     /// The entry before the first one. During recovery its term is 0 until a base confirms it.
     pub(in crate::log) before: EntryId,
@@ -246,7 +245,7 @@ impl ShardLog {
     }
 
     /// Returns what the lane keeps in the newest base.
-    pub(in crate::log) fn base_state(&self) -> &[u8] {
+    pub(crate) fn base_state(&self) -> &[u8] {
         let content = record::decode(&self.base).and_then(|(record, _)| record.base_content());
         content.map_or(&[], |content| content.state)
     }
@@ -308,7 +307,7 @@ impl ShardLog {
 
     /// Returns whether the log holds a part of a state machine's stored state that is not released. Only a release
     /// then lets the log drop further entries.
-    pub(in crate::log) fn holds_state(&self) -> bool {
+    pub(crate) fn holds_state(&self) -> bool {
         self.retention.holds_state(self.before.index)
     }
 
@@ -496,6 +495,7 @@ pub(in crate::log) struct Shards {
 
 impl Shards {
     pub(in crate::log) fn new(shards: &[ShardId]) -> Shards {
+        const { assert!(SHARDS_MAX as usize <= u32::MAX as usize) };
         assert!(shards.is_sorted_by(|a, b| a < b), "a lane's shards are ascending");
         Shards {
             logs: shards.iter().map(|&shard| ShardLog::new(shard)).collect(),

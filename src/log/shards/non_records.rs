@@ -5,7 +5,7 @@
 
 use alloc::collections::VecDeque;
 
-use crate::log::record::WriterState;
+use crate::log::format::record::WriterState;
 use crate::types::Index;
 
 /// Maximum number of runs of a shard. Beyond that, a new run replaces the previous one: the oldest runs are dropped

@@ -13,11 +13,10 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::log::FETCH_BYTES;
 use crate::log::format::members::NamedMembers;
-use crate::log::record::{RecordHeader, RecordKind};
+use crate::log::format::record::{RecordHeader, RecordKind};
 use crate::log::shards::ShardLog;
-use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::disk_extent::{DiskExtent, FETCH_BYTES};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::types::{EntryId, Index};
 

@@ -10,9 +10,9 @@ use core::ops::Range;
 
 use bytemuck::{Pod, Zeroable, cast_slice};
 
-use super::lost_runs::LostRun;
 use crate::limits::{INDEX_MAX, TERM_MAX};
-use crate::log::NamedMembers;
+use crate::log::format::members::NamedMembers;
+use crate::log::shards::lost_runs::LostRun;
 use crate::types::{EntryId, Index, Term};
 
 /// Bits in [`TermRun::flags`]. `CONTINUES`: the previous run of the sketch has the entry before this run.

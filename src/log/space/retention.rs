@@ -1,6 +1,6 @@
 //! The entries that a shard still needs.
 
-use super::states::BegunStates;
+use crate::log::space::states::BegunStates;
 use crate::types::{Charter, Index, KeepRule, Purpose};
 
 /// Which entries a log may drop. All of them must be committed.
@@ -32,8 +32,6 @@ pub(in crate::log) struct ShardRetention {
     saved: Index,
     pub(in crate::log) charter: Charter,
     rule: KeepRule,
-    /// Whether only a release lets this node drop entries, whatever rule it gets.
-    is_reserved: bool,
     /// The first entry that may name members which the node does not know. It stays, and so do all later entries.
     open_guess: Option<Index>,
     droppable: Index,
@@ -48,8 +46,6 @@ pub(in crate::log) enum RetentionEvent {
     Released(Index),
     /// A checkpoint on this node's disk covers the entries up to this committed index, and no later entry.
     Saved(Index),
-    /// From now on only a release lets this node drop entries.
-    Reserved,
     /// This rule holds for all entries that the log still has.
     Rule(KeepRule),
     /// This is now the first [guessed](crate::log::shards::guesses) entry that may name the members in force.
@@ -78,11 +74,6 @@ impl ShardRetention {
                 self.saved = through;
                 self.droppable = self.droppable.max(through);
             }
-            RetentionEvent::Reserved => {
-                self.is_reserved = true;
-                self.set_rule(KeepRule::Released);
-            }
-            RetentionEvent::Rule(_) if self.is_reserved => {}
             RetentionEvent::Rule(rule) => self.set_rule(rule),
             RetentionEvent::Guessed(first) => self.open_guess = first,
         }

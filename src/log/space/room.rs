@@ -13,7 +13,7 @@
 //! So whatever one shard sends, every machine can still store its state, and every other shard keeps its allowance.
 
 use crate::limits::ENTRY_BYTES_MAX;
-use crate::log::NoRoom;
+use crate::log::events::NoRoom;
 
 const RECORD_EIGHTHS: u64 = 8;
 const COMMON_EIGHTHS: u64 = 6;

@@ -4,9 +4,9 @@ use alloc::format;
 use alloc::string::String;
 
 use super::*;
-use crate::log::FETCH_BYTES;
 use crate::log::format::batch::{self, HEADER_BYTES};
 use crate::log::record::AppendSummary;
+use crate::log::shards::disk_extent::FETCH_BYTES;
 
 /// Returns how many disk extents and memory extents the log has for a shard.
 fn extent_counts(log: &Log<MemDisk>, shard: u32) -> (usize, usize) {

@@ -157,14 +157,17 @@ fn a_file_of_version_2_opens() {
     assert_eq!(summary(&shards[0]), (id(0, 0), id(1, 2), vec![id(1, 1)]));
     assert_eq!(summary(&shards[1]), (id(2, 40), id(2, 41), vec![id(2, 41)]));
     assert_eq!(read_all(&mut log, 4, 1 << 20), [(2, b"after the base".to_vec())]);
-    assert_eq!((log.released(ShardId(1)), shards[0].committed), (Index(1), Index(1)));
+    assert_eq!((log.shard(ShardId(1)).released(), shards[0].committed), (Index(1), Index(1)));
 }
 
 #[test]
 fn a_file_of_version_4_opens() {
     let (mut log, shards) = open(image(V4), &BufferPool::new(4)).unwrap();
     assert!(log.has_writers());
-    assert_eq!((shards[1].before, WriterState::of_base(log.base_state(ShardId(4)))), (id(2, 40), writer_state(7, 31)));
+    assert_eq!(
+        (shards[1].before, WriterState::of_base(log.shard(ShardId(4)).base_state())),
+        (id(2, 40), writer_state(7, 31))
+    );
     let states = [1, 2, 3].map(|index| {
         while log.span(ShardId(1), Index(index), 1 << 20) == Span::Fetching {
             poll(&mut log);
@@ -178,7 +181,7 @@ fn a_file_of_version_4_opens() {
 fn a_file_of_version_5_opens() {
     let mut log = open_shard_0(image(V5));
     assert_eq!(log.written_format(), 5);
-    let registry = StreamBase::decode(log.base_state(ShardId(0))).unwrap().registry.unwrap();
+    let registry = StreamBase::decode(log.shard(ShardId(0)).base_state()).unwrap().registry.unwrap();
     assert_eq!((registry.bundled_streams(), registry.floor(ShardId(0))), (4, Some(Stamp::ZERO)));
     while log.span(ShardId(0), Index(41), 1 << 20) == Span::Fetching {
         poll(&mut log);
@@ -255,7 +258,10 @@ fn files_of_version_3_open() {
         let (mut log, shards) = open(image.clone(), &BufferPool::new(4)).unwrap();
         assert_eq!((shards[1].before, *shards[1].last.get(), *shards[1].vote.get()), (id(1, 1), id(1, 6), vote(1, 2)));
         assert_eq!(log.shards.logs[1].rewritten_through(), Index(5));
-        assert_eq!((log.released(rewrite::QUIET), log.members_index(rewrite::QUIET)), (Index(1), Index(3)));
+        assert_eq!(
+            (log.shard(rewrite::QUIET).released(), log.shard(rewrite::QUIET).members_index()),
+            (Index(1), Index(3))
+        );
         assert_eq!(read_all(&mut log, 4, 1 << 20), entries, "with indexes: {has_indexes}");
         let at = crate::log::format::index::index_offset(SEGMENT_BYTES) as usize;
         image.0.values_mut().for_each(|segment| segment[at..].fill(0));

@@ -128,8 +128,8 @@ fn block_that_a_stopped_log_loses_is_repaired_after_the_start() {
         let (mut log, shards) = open_with_peers(image, &pool).unwrap();
         assert_eq!((*shards[0].vote.get(), *shards[1].vote.get()), (vote(4, 2), vote(4, 3)), "{block:?} {loss:?}");
         for shard in SHARDS {
-            assert!(!log.is_in_doubt(shard), "the last proof says how each shard ends: {block:?} {loss:?}");
-            if log.is_unlinked(shard) {
+            assert!(!log.shard(shard).is_in_doubt(), "the last proof says how each shard ends: {block:?} {loss:?}");
+            if log.shard(shard).is_unlinked() {
                 let sketch = peer.sketch(shard, u32::MAX);
                 let chain = log.find_chain(shard, &[&sketch], ChainMeans::Entries).unwrap();
                 log.link(shard, &chain, &[&sketch]);
@@ -234,7 +234,7 @@ fn shard_that_may_have_lost_a_vote_stays_in_doubt_over_restarts() {
     let mut image = without_a_vote(&pool);
     for _ in 0..2 {
         let mut log = open_with_peers(image, &pool).unwrap().0;
-        assert!(log.is_in_doubt(SHARDS[1]));
+        assert!(log.shard(SHARDS[1]).is_in_doubt());
         log.write_last_proof().unwrap();
         poll(&mut log);
         image = close(log);
@@ -243,7 +243,7 @@ fn shard_that_may_have_lost_a_vote_stays_in_doubt_over_restarts() {
     log.end_doubt(SHARDS[1]);
     submit_and_poll(&mut log);
     let log = open_with_peers(close(log), &pool).unwrap().0;
-    assert!(!log.is_in_doubt(SHARDS[1]) && log.is_in_doubt(SHARDS[2]));
+    assert!(!log.shard(SHARDS[1]).is_in_doubt() && log.shard(SHARDS[2]).is_in_doubt());
 }
 
 /// Regression: the candidate of the earlier term got a second vote in the term of the lost vote.
@@ -274,10 +274,10 @@ fn hole_that_appears_while_a_shard_is_unlinked_is_repaired_after_the_link() {
         lose(&mut image, *block, Loss::Zeros);
         open_with_peers(image, &pool).unwrap().0
     });
-    let mut log = logs.find(|log| log.is_unlinked(SHARDS[0])).unwrap();
+    let mut log = logs.find(|log| log.shard(SHARDS[0]).is_unlinked()).unwrap();
     lose(&mut log.disk_mut().image, blocks[1], Loss::Zeros);
     scrub_and_repair(&mut log, &whole);
-    while let Some(shard) = SHARDS.into_iter().find(|shard| log.is_unlinked(*shard)) {
+    while let Some(shard) = SHARDS.into_iter().find(|shard| log.shard(*shard).is_unlinked()) {
         let sketch = peer.sketch(shard, u32::MAX);
         let chain = log.find_chain(shard, &[&sketch], ChainMeans::Entries).unwrap();
         log.link(shard, &chain, &[&sketch]);
@@ -315,7 +315,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
     assert!(matches!(open_closed(&image, false), Err(OpenError::Corrupt { offset: 1024, .. })));
     let mut log = open_closed(&image, true).unwrap();
     for shard in SHARDS {
-        assert!(log.is_in_doubt(shard));
+        assert!(log.shard(shard).is_in_doubt());
         log.end_doubt(shard);
     }
     submit_and_poll(&mut log);
@@ -398,7 +398,7 @@ fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     for mark in [closed, ClosingMark::default()] {
         let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
         let (log, shards) = Log::open_as(disk, pool.clone(), options(), true, mark).unwrap();
-        assert!(log.is_in_doubt(SHARDS[0]));
+        assert!(log.shard(SHARDS[0]).is_in_doubt());
         assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
     }
 }

@@ -86,7 +86,7 @@ fn history_with_a_hole() -> (Image, Vec<u8>) {
 }
 
 fn assert_knows_history((mut log, _): Opened) {
-    assert!(log.is_unlinked(SHARD) && log.is_journaled(SHARD));
+    assert!(log.shard(SHARD).is_unlinked() && log.is_journaled(SHARD));
     let chain = log.find_chain(SHARD, &[], ChainMeans::Loose).expect("the journal has every term");
     let shard = log.link(SHARD, &chain, &[]);
     assert_eq!(shard.terms, [id(1, 1), id(2, 2), id(3, 3), id(5, 4)]);
@@ -248,7 +248,7 @@ fn vote_that_has_never_reached_a_whole_log_is_not_taken_from_the_journal() {
     log.append_vote(SHARD, vote(2, 3));
     flush(&mut log);
     let (reopened, shards) = open_with_journal(image, [&log.disk().journal; 2]);
-    assert!(reopened.is_journaled(SHARD) && !reopened.is_in_doubt(SHARD));
+    assert!(reopened.is_journaled(SHARD) && !reopened.shard(SHARD).is_in_doubt());
     assert_eq!(*shards[0].vote.get(), vote(1, 1));
 }
 
@@ -257,7 +257,7 @@ fn vote_that_has_never_reached_a_whole_log_is_not_taken_from_the_journal() {
 fn only_a_doubt_without_a_journal_needs_the_count_of_starts() {
     let (image, journal) = history_with_a_hole();
     let (journaled, _) = open_with_journal(image.clone(), [&journal; 2]);
-    assert!(journaled.is_in_doubt(SHARD));
+    assert!(journaled.shard(SHARD).is_in_doubt());
     assert_eq!(journaled.doubtful_term(), None);
     assert_eq!(open_with_journal(image, [&[]; 2]).0.doubtful_term(), Some(Term(5)));
 }

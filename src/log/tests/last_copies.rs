@@ -50,7 +50,7 @@ fn log_that_has_lost_its_end_overwrites_no_whole_entry_of_its_last_batch() {
 
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
     let mut log = Log::open_as(disk, pool.clone(), options(), true, closed).unwrap().0;
-    assert!(log.is_in_doubt(SHARD));
+    assert!(log.shard(SHARD).is_in_doubt());
     for term in 4..20 {
         log.append_vote(SHARD, vote(term, 2));
         submit_and_poll(&mut log);
@@ -113,7 +113,7 @@ fn repair_of_a_torn_batch_overwrites_no_entry_of_an_unlinked_shard() {
     image.erase_sector_with(b"link");
 
     let mut log = open_with_peers(image, &pool).unwrap().0;
-    assert!(log.is_unlinked(SHARD) && !log.is_unlinked(ShardId(1)));
+    assert!(log.shard(SHARD).is_unlinked() && !log.shard(ShardId(1)).is_unlinked());
     log.disk_mut().image.0.get_mut(&0).unwrap()[at..at + 512].copy_from_slice(&torn.0[&0][at..at + 512]);
     scrub_and_repair(&mut log, &whole);
     assert!(offset_of(&close(log), PRECIOUS).is_some());

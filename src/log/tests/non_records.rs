@@ -73,7 +73,7 @@ fn last_dropped_record_is_exact_although_later_records_exist() {
             write_until(&mut log, |log| log.first(QUIET) == Index(first));
             let restarted = restart(&log);
             for log in [&log, &restarted] {
-                assert_eq!((log.first(QUIET).0, log.last_dropped_record(QUIET).0), (first, last_record));
+                assert_eq!((log.first(QUIET).0, log.shard(QUIET).last_dropped_record().0), (first, last_record));
             }
         }
     }
@@ -89,7 +89,7 @@ fn released_no_ops_before_the_first_record_stay_no_records_under_an_index() {
     append(&mut log, QUIET.0, 1, b"the first command");
     write_until(&mut log, |log| log.head.next.segment == 3);
     let log = restart(&log);
-    assert_eq!([2, 4].map(|through| log.last_record_through(QUIET, Index(through)).0), [0, 4]);
+    assert_eq!([2, 4].map(|through| log.shard(QUIET).last_record_through(Index(through)).0), [0, 4]);
 }
 
 #[test]
@@ -99,11 +99,11 @@ fn follower_learns_the_last_dropped_record_from_the_base() {
     append_empty(&mut leader, RecordKind::Noop, 0);
     write_until(&mut leader, |log| log.first(QUIET) == Index(3));
     let mut follower = start(Image::default());
-    let content = follower.check_base(leader.base(QUIET), QUIET, id(1, 2)).unwrap();
+    let content = follower.check_base(leader.shard(QUIET).base(), QUIET, id(1, 2)).unwrap();
     follower.restart_after(QUIET, id(1, 2), content);
     commit(&mut follower);
-    assert_eq!(follower.last_dropped_record(QUIET), Index(1));
-    assert_eq!(restart(&follower).last_dropped_record(QUIET), Index(1));
+    assert_eq!(follower.shard(QUIET).last_dropped_record(), Index(1));
+    assert_eq!(restart(&follower).shard(QUIET).last_dropped_record(), Index(1));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn superseded_no_op_hides_no_record() {
     let mut restarted = restart(&log);
     for log in [&mut log, &mut restarted] {
         write_until(log, |log| log.first(QUIET) == Index(3));
-        assert_eq!(log.last_dropped_record(QUIET), Index(2));
+        assert_eq!(log.shard(QUIET).last_dropped_record(), Index(2));
     }
 }
 
@@ -130,12 +130,12 @@ fn oldest_entries_are_kept_from_a_stored_state_on_until_it_is_released() {
     append(&mut log, QUIET.0, 1, b"a later command");
     write_until(&mut log, |log| log.head.next.segment == 3);
     let mut log = restart(&log);
-    assert!(log.holds_state(QUIET), "the segment's index says so");
+    assert!(log.shard(QUIET).holds_state(), "the segment's index says so");
     write_until(&mut log, |_| false);
     assert!(log.first(QUIET) <= Index(2), "the log begins with {}", log.first(QUIET));
 
     log.set_released(QUIET, Index(4));
-    assert!(!log.holds_state(QUIET));
+    assert!(!log.shard(QUIET).holds_state());
     write_until(&mut log, |_| false);
     assert_eq!(log.first(QUIET), Index(5));
 }
@@ -166,7 +166,7 @@ fn state_is_found_under_the_indexes_of_an_earlier_release() {
     append_state_part(&mut log);
     write_until(&mut log, |log| log.head.next.segment == 3);
     let mut log = restart(&log);
-    assert!(log.holds_state(QUIET));
+    assert!(log.shard(QUIET).holds_state());
     write_until(&mut log, |_| false);
     assert_eq!(log.first(QUIET), Index(1));
 }

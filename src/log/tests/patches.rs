@@ -111,7 +111,7 @@ fn loose_entry_that_no_peer_has_survives_a_restart() {
     assert!(!log.is_unreadable(SHARD, Index(3)));
 
     let log = super::repair::open_with_peers(close(log), &pool).unwrap().0;
-    assert!(!log.is_unlinked(SHARD) && !log.is_unreadable(SHARD, Index(3)));
+    assert!(!log.shard(SHARD).is_unlinked() && !log.is_unreadable(SHARD, Index(3)));
 }
 
 /// A start takes copies of a shard's first entries for rewritten entries, and forgets their first place.
@@ -163,7 +163,7 @@ fn entries_return_when_their_sector_reads_again() {
         crate::io::unreadable::fill(&mut failing.0.get_mut(&0).unwrap()[at..at + 512]);
         let disk = MemDisk::with(if is_at_start { failing.clone() } else { whole.clone() }, 512, SEGMENT_BYTES);
         let mut log = Log::open_as(disk, pool.clone(), options(), has_peers, ClosingMark::default()).unwrap().0;
-        if log.is_unlinked(SHARD) {
+        if log.shard(SHARD).is_unlinked() {
             let chain = log.find_chain(SHARD, &[], ChainMeans::All).unwrap();
             log.link(SHARD, &chain, &[]);
         }

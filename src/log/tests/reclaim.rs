@@ -348,7 +348,10 @@ fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
         for _ in 0..3 {
             let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
             let (mut log, _) = Log::open_as(disk, pool.clone(), circular(4), true, closed).unwrap();
-            assert!(log.is_in_doubt(ShardId(1)) && log.is_unlinked(ShardId(1)), "first segment {first}");
+            assert!(
+                log.shard(ShardId(1)).is_in_doubt() && log.shard(ShardId(1)).is_unlinked(),
+                "first segment {first}"
+            );
             submit_and_poll(&mut log);
             image = close(log);
         }

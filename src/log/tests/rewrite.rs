@@ -100,7 +100,10 @@ fn rewritten_entries_keep_their_members_and_releases_over_restarts() {
     let (mut log, entries) = sample();
     for _ in 0..12 {
         log = start_with(log.disk().image.clone(), 4);
-        assert_eq!((log.first(QUIET), log.released(QUIET), log.members_index(QUIET)), (Index(2), Index(1), Index(3)));
+        assert_eq!(
+            (log.first(QUIET), log.shard(QUIET).released(), log.shard(QUIET).members_index()),
+            (Index(2), Index(1), Index(3))
+        );
         assert_eq!(read_all(&mut log, QUIET.0, 1 << 20), entries);
         log.set_committed(QUIET, Index(6));
         log.set_committed(BUSY, log.last(BUSY).index);
@@ -110,8 +113,8 @@ fn rewritten_entries_keep_their_members_and_releases_over_restarts() {
     log.set_released(QUIET, Index(4));
     consume_segments(&mut log, 5);
     let log = restart(&log);
-    assert_eq!((log.first(QUIET), log.last_dropped_record(QUIET)), (Index(5), Index(2)));
-    assert_eq!(log.members_index(QUIET), Index(3));
+    assert_eq!((log.first(QUIET), log.shard(QUIET).last_dropped_record()), (Index(5), Index(2)));
+    assert_eq!(log.shard(QUIET).members_index(), Index(3));
 }
 
 #[test]

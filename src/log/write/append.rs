@@ -6,15 +6,16 @@ use crate::io::{Disk, DiskWrite, Full, SegmentId};
 use crate::limits::{
     BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES, ENTRY_PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES, WRITES_IN_FLIGHT_MAX,
 };
+use crate::log::events::{NewEntry, NoRoom};
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, HEADER_BYTES};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
-use crate::log::record::{self, RecordKind, WriterState};
+use crate::log::format::record::{self, RecordKind, WriterState};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::write::head::{CHUNK_RESERVE_BYTES, Priority};
 use crate::log::write::in_flight::{BatchShard, forget_shard, truncate_shards};
-use crate::log::{Health, Log, NewEntry, NoRoom};
+use crate::log::{Health, Log};
 use crate::types::{ClusterId, EntryId, Index, ShardId, SharedBytes, Time, Vote, WriteSequence};
 
 #[derive(Debug)]

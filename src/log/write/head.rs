@@ -2,15 +2,18 @@
 
 use crate::io::{Disk, DiskError, SegmentId};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES, WRITES_IN_FLIGHT_MAX};
+use crate::log::events::NoRoom;
 use crate::log::format::batch;
 use crate::log::format::index::index_offset;
+use crate::log::format::record::{self, RecordKind};
+use crate::log::identity::LogIdentity;
 use crate::log::open::recovery::RecoveredLog;
-use crate::log::record::{self, RecordKind};
+use crate::log::options::LogOptions;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::space::needed::LogLengths;
+use crate::log::space::retention::Reclaim;
 use crate::log::space::room::FreeRoom;
 use crate::log::write::reclaim::copies_bytes;
-use crate::log::{LogIdentity, LogOptions, NoRoom, Reclaim};
 
 /// Bytes kept free at a chunk's end for votes and no-ops while writes hold all other chunks.
 pub(in crate::log) const CHUNK_RESERVE_BYTES: usize = 2 * WRITES_IN_FLIGHT_MAX * BLOCK_BYTES_MAX;

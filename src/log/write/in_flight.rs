@@ -4,7 +4,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::limits::WRITES_IN_FLIGHT_MAX;
-use crate::log::LogEvent;
+use crate::log::events::LogEvent;
 use crate::log::shards::ShardLog;
 use crate::types::{Durable, EntryId, FlushProof, Vote};
 

@@ -3,9 +3,9 @@
 use crate::io::Disk;
 use crate::log::Log;
 use crate::log::format::batch::{BUNDLED_LOG, NUMBERED_LOG};
-use crate::log::record::{FLAG_BUNDLE, RecordHeader};
+use crate::log::format::record::{FLAG_BUNDLE, RecordHeader};
 use crate::log::shards::ShardLog;
-use crate::log::space::retention::{RetentionEvent, ShardRetention};
+use crate::log::space::retention::RetentionEvent;
 use crate::log::space::room::is_oversized;
 use crate::types::{Index, KeepRule, Purpose, ShardId};
 
@@ -80,12 +80,6 @@ impl<D: Disk> Log<D> {
         self.update_retention(self.shards.position_of(shard), RetentionEvent::Saved(through));
     }
 
-    /// Keeps the shard's entries until they are released, whatever [`Log::reclaim`] and checkpoints allow. Call it
-    /// before the first [`Log::reclaim_segment`].
-    pub fn keep_until_released(&mut self, shard: ShardId) {
-        self.update_retention(self.shards.position_of(shard), RetentionEvent::Reserved);
-    }
-
     /// Reports that the shard's entry at `index` is a record, although the log may not have it yet. No-ops before it
     /// then stay as long as that record would.
     pub(crate) fn expect_record(&mut self, shard: ShardId, index: Index) {
@@ -96,21 +90,12 @@ impl<D: Disk> Log<D> {
 
     /// Sets the rule by which the log drops the shard's entries. Returns whether that is another rule.
     pub(crate) fn set_rule(&mut self, shard: ShardId, rule: KeepRule) -> bool {
-        let is_other = self.rule(shard) != rule;
+        let is_other = self.shard(shard).rule() != rule;
         if is_other {
             self.update_retention(self.shards.position_of(shard), RetentionEvent::Rule(rule));
             self.needed.count_soon();
         }
         is_other
-    }
-
-    pub(crate) fn rule(&self, shard: ShardId) -> KeepRule {
-        self.retention(shard).rule()
-    }
-
-    /// Returns whether the shard may have records that are neither released nor dropped.
-    pub(crate) fn has_records(&self, shard: ShardId) -> bool {
-        self.retention(shard).last_data > self.released(shard).max(self.first(shard).previous())
     }
 
     #[inline]
@@ -166,41 +151,6 @@ impl<D: Disk> Log<D> {
         log.need.oversized_bytes = oversized_bytes;
     }
 
-    fn retention(&self, shard: ShardId) -> &ShardRetention {
-        &self.shards.logs[self.shards.position_of(shard)].retention
-    }
-
-    /// Returns the last index of the shard that the cluster has released, as far as this node knows.
-    pub fn released(&self, shard: ShardId) -> Index {
-        self.retention(shard).released
-    }
-
-    /// Returns whether only a release lets the log drop the shard's entries, as after [`Log::keep_until_released`].
-    pub fn needs_release(&self, shard: ShardId) -> bool {
-        self.retention(shard).needs_release()
-    }
-
-    /// Returns whether the shard holds a part of a state machine's stored state that is not released.
-    pub(crate) fn holds_state(&self, shard: ShardId) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].holds_state()
-    }
-
-    /// Returns the last part of a stored state in the shard, or a later entry.
-    pub(crate) fn last_state_part(&self, shard: ShardId) -> Index {
-        self.retention(shard).last_state
-    }
-
-    /// Returns the last dropped entry of the shard that may have been a record.
-    pub(crate) fn last_dropped_record(&self, shard: ShardId) -> Index {
-        let log = &self.shards.logs[self.shards.position_of(shard)];
-        log.non_records.last_record(log.before.index)
-    }
-
-    /// Returns the shard's last entry up to `through` that may be a record.
-    pub(crate) fn last_record_through(&self, shard: ShardId, through: Index) -> Index {
-        self.shards.logs[self.shards.position_of(shard)].non_records.last_record(through)
-    }
-
     /// Reports that the log holds shard 0 of a cluster with bundles. Call it after each opening. The log then has their
     /// version at once, because a base or a patch may bring bundles before any append does.
     pub(crate) fn expect_bundles(&mut self) {
@@ -212,11 +162,6 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(crate) fn has_writers(&self) -> bool {
         self.head.version >= NUMBERED_LOG && !self.head.has_bundles
-    }
-
-    /// Returns the last entry that the shard's log may drop, or has dropped.
-    pub(crate) fn last_droppable(&self, shard: ShardId) -> Index {
-        self.shards.logs[self.shards.position_of(shard)].last_droppable()
     }
 
     /// Returns whether the shard needs an entry after which about a quarter of the log was written.

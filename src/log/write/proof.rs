@@ -7,11 +7,12 @@
 
 use crate::io::Disk;
 use crate::limits::{BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::Log;
+use crate::log::events::NoRoom;
 use crate::log::format::batch::BatchHeader;
-use crate::log::record;
+use crate::log::format::record;
 use crate::log::shards::ShardLog;
 use crate::log::write::head::Priority;
-use crate::log::{Log, NoRoom};
 
 /// A batch that was durable; in a closed log, the last batch before the proof. The mark is kept outside the log, so a
 /// start notices the loss of the log's end, although the proof is lost with it. The default says nothing.

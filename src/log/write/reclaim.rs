@@ -15,12 +15,14 @@ use alloc::vec::Vec;
 
 use crate::io::{Disk, SegmentId};
 use crate::limits::RECORD_HEADER_BYTES;
+use crate::log::events::LogEvent;
 use crate::log::format::batch::HEADER_BYTES;
-use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
-use crate::log::record::{self, RecordError, WRITER_BASE_BYTES};
+use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES};
+use crate::log::format::record::{self, RecordError, WRITER_BASE_BYTES};
 use crate::log::shards::ShardLog;
+use crate::log::space::retention::Reclaim;
 use crate::log::write::head::Priority;
-use crate::log::{Health, Log, LogEvent, Reclaim};
+use crate::log::{Health, Log};
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Maximum number of shards whose votes and bases are appended in one turn.
@@ -52,13 +54,6 @@ impl ReclaimProgress {
     }
 }
 
-impl ShardLog {
-    /// Returns the last entry that the log may drop, or has dropped.
-    pub(in crate::log) fn last_droppable(&self) -> Index {
-        self.retention.droppable().max(self.before.index)
-    }
-}
-
 impl<D: Disk> Log<D> {
     /// Overwrites the segments up to this one as soon as none of their entries is needed, because it is damaged.
     pub fn overwrite_damaged(&mut self, segment: SegmentId) {
@@ -68,26 +63,6 @@ impl<D: Disk> Log<D> {
     /// Returns which entries the log may drop.
     pub fn reclaim(&self) -> Reclaim {
         self.head.reclaim
-    }
-
-    /// Returns the shard's base as a record, for followers that must begin their log there. Empty if the log is whole.
-    pub fn base(&self, shard: ShardId) -> &[u8] {
-        &self.shards.logs[self.shards.position_of(shard)].base
-    }
-
-    /// Returns the members that the shard's log names last, if it does.
-    pub fn members(&self, shard: ShardId) -> Option<NamedMembers> {
-        self.shards.logs[self.shards.position_of(shard)].members.last()
-    }
-
-    /// Returns the index of the last entry that names members. 0 if there is none.
-    pub fn members_index(&self, shard: ShardId) -> Index {
-        Index(self.shards.logs[self.shards.position_of(shard)].members.last_index())
-    }
-
-    /// Returns the state in the shard's base, as `state_of` had appended it.
-    pub fn base_state(&self, shard: ShardId) -> &[u8] {
-        self.shards.logs[self.shards.position_of(shard)].base_state()
     }
 
     /// Checks a base that a leader has sent. Returns its content.

@@ -6,8 +6,10 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::io::{Disk, Parker};
-use crate::log::record::{self, RecordKind};
-use crate::log::{BaseContent, Log, LogEvent, NewEntry, NoRoom};
+use crate::log::Log;
+use crate::log::events::{LogEvent, NewEntry, NoRoom};
+use crate::log::format::members::BaseContent;
+use crate::log::format::record::{self, RecordKind};
 use crate::types::{EntryId, Epoch, Index, Members, ShardId, Timestamp, Vote};
 
 /// The longest sleep while the disk works.
@@ -111,7 +113,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
     fn finish_shard(&mut self, shard: ShardId) -> Result<(), RestoreFailure> {
         // Every node of the new cluster has these entries.
         self.log.set_committed(shard, self.log.last(shard).index);
-        if self.log.members(shard).is_some() {
+        if self.log.shard(shard).members().is_some() {
             self.append_members(shard)?;
         }
         self.await_room(Log::room_for_vote)?;

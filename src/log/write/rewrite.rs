@@ -14,16 +14,17 @@ use alloc::vec::Vec;
 
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::events::{LogEvent, NoRoom};
 use crate::log::format::batch::REWRITTEN_LOG;
 use crate::log::format::index::index_offset;
-use crate::log::record::{self, RecordHeader};
+use crate::log::format::record::{self, RecordHeader};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::rewritten::push_copy;
 use crate::log::write::append::Placement;
 use crate::log::write::head::Priority;
 use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
-use crate::log::{Health, Log, LogEvent, NoRoom};
+use crate::log::{Health, Log};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId};
 

@@ -2,12 +2,14 @@
 
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::Log;
+use crate::log::events::NoRoom;
 use crate::log::format::batch::HEADER_BYTES;
 use crate::log::format::members::{MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
+use crate::log::format::record;
 use crate::log::space::room::{RecordClass, RoomFacts as _};
 use crate::log::write::head::Priority;
 use crate::log::write::room_facts::LogView;
-use crate::log::{Log, NoRoom, record};
 use crate::types::ShardId;
 
 /// Bytes of a segment that the parts of a long record may leave unused, because a part lies within one segment.

@@ -31,7 +31,7 @@ pub(crate) fn check_log(config: &Config, lane: LaneId, log: &mut Log<impl Disk>)
     if !may_differ || lane != REGISTRY_SHARD.lane(config.lanes) {
         return Ok(());
     }
-    let found = base_shows_bundles(log.base_state(REGISTRY_SHARD)).or_else(|| {
+    let found = base_shows_bundles(log.shard(REGISTRY_SHARD).base_state()).or_else(|| {
         let first = Index(log.last(REGISTRY_SHARD).index.0.saturating_sub(SEARCHED_ENTRIES));
         log.read_last(REGISTRY_SHARD, first.max(log.first(REGISTRY_SHARD)), |header, _| entry_shows_bundles(header))
     });

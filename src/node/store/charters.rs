@@ -36,10 +36,10 @@ pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) 
     // Kafka has the last shards, so the search for earlier topics ends at the first shard of other clients.
     let mut may_be_kafka = true;
     for shard in Vec::from_iter(config.shards_of(lane)).into_iter().rev() {
-        if !log.charter(shard).is_declared() {
+        if !log.shard(shard).charter().is_declared() {
             log.set_charter(shard, restored[shard.0 as usize]);
         }
-        let charter = log.charter(shard);
+        let charter = log.shard(shard).charter();
         let is_reserved = shard >= config.first_reserved_shard();
         if charter.purpose.is_kafka() || !is_reserved && (charter.is_declared() || !may_be_kafka) {
             continue;

@@ -206,9 +206,10 @@ impl Environment {
     /// Checks that a node which has started knows of the unreleased parts of states in its log.
     pub(super) fn check_states_after_start(&mut self, node: usize, lane: &Lane<SimPlatform>) {
         let log = lane.log();
-        for shard in (self.plan.plain_shards()..self.plan.shards).map(ShardId).filter(|shard| !log.holds_state(*shard))
+        for shard in
+            (self.plan.plain_shards()..self.plan.shards).map(ShardId).filter(|shard| !log.shard(*shard).holds_state())
         {
-            let first = log.released(shard).next().max(log.first(shard));
+            let first = log.shard(shard).released().next().max(log.first(shard));
             let committed = &self.oracle.shards[shard.0 as usize];
             let state = committed.between(first.previous(), committed.last_index()).find_map(|(id, entry)| {
                 let is_state = entry.content.is_some_and(|it| it.session == STATE_SESSION);

@@ -81,7 +81,7 @@ impl CharterCopy {
 impl Shard {
     /// Takes the charter from the log, and the settings of this node's file.
     pub(in crate::lane) fn load_charter<P: Platform>(&mut self, cx: &mut Context<P>) {
-        self.charter.held = cx.log.charter(self.id);
+        self.charter.held = cx.log.shard(self.id).charter();
         self.charter.note_file(cx.options.node, cx.log.reclaim() == Reclaim::Saved, cx.is_reserved(self.id));
         self.review_charter(cx);
     }
@@ -175,14 +175,15 @@ impl Shard {
         let CharterCopy { held, heard, reserving, .. } = self.charter;
         let table = cx.streams.as_ref().map(|streams| &streams.table);
         let stream = if table.is_some_and(|table| table.has_takeover()) { Purpose::Takeover } else { Purpose::Stream };
-        let has_state = || cx.log.holds_state(self.id) && cx.log.last_state_part(self.id) > held.given_up;
+        let has_state =
+            || cx.log.shard(self.id).holds_state() && cx.log.shard(self.id).last_state_part() > held.given_up;
         match held.purpose {
             Purpose::Stream => stream,
             Purpose::Open if table.is_some_and(|table| table.floor(self.id).is_some()) => stream,
             Purpose::Open if self.writer.is_open() => Purpose::Writer,
             Purpose::Open if has_state() => Purpose::Machine,
             // A leader of an earlier release has taken the gateway's records, or has opened the stream.
-            Purpose::Open if reserving == heard && heard.len() > 1 && cx.log.has_records(self.id) => {
+            Purpose::Open if reserving == heard && heard.len() > 1 && cx.log.shard(self.id).has_records() => {
                 Purpose::of_kafka(self.id, cx.reserved.end)
             }
             Purpose::Machine if self.stream.position.is_open() => stream,
@@ -235,7 +236,7 @@ impl Shard {
 
     pub(super) fn report_charter<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
         let CharterCopy { held, in_force, heard, keeping, .. } = self.charter;
-        let rule = if cx.log.holds_state(self.id) { KeepRule::Released } else { in_force.rule() };
+        let rule = if cx.log.shard(self.id).holds_state() { KeepRule::Released } else { in_force.rule() };
         report.charter = held.encode();
         report.note(Symptom::DropsOldest, rule == KeepRule::Oldest);
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && cx.streams.is_some());

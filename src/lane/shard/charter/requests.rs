@@ -109,7 +109,7 @@ impl Shard {
             (Ruling::Left, _) => {
                 let open = self.without_owner();
                 let would_drop = cx.streams.is_some() || open.rule() == KeepRule::Oldest;
-                if would_drop && cx.log.has_records(self.id) {
+                if would_drop && cx.log.shard(self.id).has_records() {
                     return Err(Outcome::Forbidden);
                 }
                 // Without an engine, the topic's records stay as plain records, which nobody has given up.
@@ -123,7 +123,9 @@ impl Shard {
     /// Returns whether no machine may take this shard, because it is shard 0 and an engine is known. Without bundles, a
     /// machine that has begun there may keep the shard.
     fn is_needed_by_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
-        self.id == REGISTRY_SHARD && expects_checkpoints(cx) && (cx.has_bundles() || !cx.log.has_records(self.id))
+        self.id == REGISTRY_SHARD
+            && expects_checkpoints(cx)
+            && (cx.has_bundles() || !cx.log.shard(self.id).has_records())
     }
 
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, earlier

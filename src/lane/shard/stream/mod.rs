@@ -131,7 +131,7 @@ impl Shard {
     /// Continues with the state in the base of the shard's log, if the log has one.
     pub(crate) fn restore_stream<P: Platform>(&mut self, cx: &mut Context<P>) {
         let Some(streams) = &mut cx.streams else { return };
-        let Some(base) = StreamBase::decode(cx.log.base_state(self.id)) else { return };
+        let Some(base) = StreamBase::decode(cx.log.shard(self.id).base_state()) else { return };
         // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
         let dropped = last_dropped(&cx.log, self.id);
         if !streams.covers(&cx.log, self.id, dropped) {
@@ -140,7 +140,7 @@ impl Shard {
         let StreamBase { scanned, last_used, open_epoch, position, registry } = base;
         let is_idle = last_used < cx.log.first(self.id).previous();
         self.stream.idle =
-            is_idle.then(|| IdleState { scanned, last_used, encoded: cx.log.base_state(self.id).to_vec() });
+            is_idle.then(|| IdleState { scanned, last_used, encoded: cx.log.shard(self.id).base_state().to_vec() });
         cx.log.expect_record(self.id, last_used);
         if scanned < self.stream.scanned {
             // The leader has dropped its last segment earlier than this node has read on.
@@ -161,5 +161,5 @@ impl Shard {
 /// Returns the last entry that the shard's log has dropped, or an earlier one if only no-ops follow it.
 pub(crate) fn last_dropped<D: Disk>(log: &Log<D>, shard: ShardId) -> Index {
     let before = log.first(shard).previous();
-    StreamBase::decode(log.base_state(shard)).map_or(before, |base| base.last_used.min(before))
+    StreamBase::decode(log.shard(shard).base_state()).map_or(before, |base| base.last_used.min(before))
 }

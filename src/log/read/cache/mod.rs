@@ -13,12 +13,13 @@ use self::sweep::Sweeps;
 use crate::io::pool::{BufferPool, Slice};
 use crate::io::{Disk, DiskError, DiskRead, SegmentId};
 use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
+use crate::log::Log;
+use crate::log::identity::LogIdentity;
 use crate::log::read::search::DamageCause;
 use crate::log::repair::unreadable::DamagedReads;
-use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
+use crate::log::shards::disk_extent::{DiskExtent, FETCH_BYTES, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{FETCH_BYTES, Log, LogIdentity};
 use crate::types::{EntryId, Index};
 
 /// Read in flight of a region of the log, for one shard.

@@ -9,17 +9,18 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use super::{CachedRead, InFlightRead};
 use crate::io::pool::Slice;
 use crate::io::{Disk, DiskRead, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
+use crate::log::format::record::{self, RecordError, RecordHeader};
+use crate::log::identity::LogIdentity;
 use crate::log::read::GrowingSpan;
-use crate::log::record::{self, RecordError, RecordHeader};
+use crate::log::read::cache::{CachedRead, InFlightRead};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{Health, Log, LogIdentity};
+use crate::log::{Health, Log};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId, Term};
 
@@ -92,11 +93,6 @@ impl<D: Disk> Log<D> {
 
     fn offset_at(&self, place: LogPosition) -> u64 {
         u64::from(place.segment) * self.disk.segment_bytes() + u64::from(place.offset)
-    }
-
-    /// Returns whether at most one read brings all entries from `from` on into memory.
-    pub(crate) fn is_within_one_read(&self, shard: ShardId, from: Index) -> bool {
-        self.shards.logs[self.shards.position_of(shard)].on_disk_from(from).len() <= 1
     }
 
     /// Like [`Log::span`], but only for entries that begin before the offset `end`. Starts no read.

@@ -6,7 +6,7 @@ use crate::types::{Index, KeepRule};
 
 #[test]
 fn each_rule_lets_its_entries_go() {
-    use RetentionEvent::{Applied, Released, Reserved, Rule, Saved};
+    use RetentionEvent::{Applied, Released, Rule, Saved};
     let applied = Applied(Index(20));
     // The last state part, the events, and the last droppable entry with `saved` and with `oldest`. Entry 15 has data.
     let table: [(u64, &[RetentionEvent], [u64; 2]); 12] = [
@@ -16,7 +16,7 @@ fn each_rule_lets_its_entries_go() {
         (0, &[applied, Released(Index(15))], [20, 20]),
         (0, &[Saved(Index(9)), applied], [9, 20]),
         (0, &[Saved(Index(9)), applied, Saved(Index(4))], [4, 20]),
-        (0, &[Reserved, Saved(Index(9)), applied, Released(Index(5))], [5, 5]),
+        (0, &[Rule(KeepRule::Released), Saved(Index(9)), applied, Released(Index(5))], [5, 5]),
         (0, &[Saved(Index(9)), applied, Rule(KeepRule::Released)], [0, 0]),
         (0, &[Saved(Index(9)), applied, Rule(KeepRule::Checkpointed)], [9, 9]),
         (8, &[Rule(KeepRule::Oldest), Saved(Index(9)), applied], [0, 0]),
