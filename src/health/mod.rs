@@ -119,13 +119,7 @@ pub(crate) fn successors(evidence: &ShardEvidence<'_>, verdict: &Verdict) -> Nod
 /// Describes a voter from the report of its leader.
 fn contender(report: &HealthReport, node: NodeId, unfit: NodeSet) -> Contender {
     let is_heard = report.heard.contains(node);
-    let engine = if report.engines.eligible.contains(node) {
-        EngineRank::Ready
-    } else if report.engines.unknown.contains(node) {
-        EngineRank::Unknown
-    } else {
-        EngineRank::Unable
-    };
+    let engine = if report.engines.eligible.contains(node) { EngineRank::Ready } else { EngineRank::Unable };
     Contender {
         is_heard,
         is_responsive: is_heard,
@@ -181,13 +175,13 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let (Some(report), Some(leader)) = (witness.report, witness.status.leader) else { return };
     let engines = report.engines;
     let is_leading = engines.leading.contains(leader);
-    verdict.note(Problem::NoEngine, !is_leading && !engines.unknown.contains(leader));
+    verdict.note(Problem::NoEngine, !is_leading);
     verdict.note(Problem::EngineSaving, is_leading && engines.saving.contains(leader));
     verdict.blame(Problem::EngineLags, evidence.select(|witness| witness.has(Symptom::EngineCrawls)));
     verdict.blame(Problem::EngineThrottled, evidence.select(|witness| witness.has(Symptom::EngineBrakes)));
     verdict.blame(Problem::EngineSlow, report.slow_engines);
     // A follower does not see the engines of the nodes that it has no link to.
-    let spare = engines.eligible.union(engines.unknown).intersection(report.voters).without(leader);
+    let spare = engines.eligible.intersection(report.voters).without(leader);
     verdict.note(Problem::NoSpareEngine, is_leading && witness.leads() && report.voters.len() > 1 && spare.is_empty());
 }
 

@@ -305,9 +305,6 @@ fn engines_are_judged_only_with_a_takeover() {
     scene.report(2).engines.leading = set(&[2]);
     scene.report(2).engines.eligible = set(&[2]);
     scene.expect(&[(Problem::NoSpareEngine, &[])]);
-    scene.report(2).engines.unknown = set(&[1]);
-    scene.expect(&[]);
-    scene.report(2).engines.unknown = set(&[]);
     scene.report(2).engines.eligible = set(&[2, 3]);
     scene.expect(&[]);
 }

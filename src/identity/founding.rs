@@ -10,9 +10,8 @@
 //! of one backup differ. Until a node knows the lower half, it states a *provisional* id, in which that half is 0.
 
 use crate::types::{FoundingId, Index, NodeId, NodeSet};
-use crate::wire::features::{Feature, PeerFeatures};
 use crate::wire::founding::Origin;
-use crate::wire::hello::{Extensions, HelloError};
+use crate::wire::hello::HelloError;
 
 /// The beginning of a restored or imported cluster. All its first nodes have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,15 +30,11 @@ pub(crate) struct SavedFounding {
     pub(crate) restored: Option<RestoredStart>,
     /// Whether a peer has shown that the cluster exists, or this node has seen a commit.
     pub(crate) exists: bool,
-    /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
-    pub(crate) rewrite_readers: NodeSet,
-    /// Peers that have supported writers when they connected last.
-    pub(crate) writer_peers: NodeSet,
     /// Whether an engine of the cluster has ever held a lease.
     pub(crate) has_takeover: bool,
 }
 
-/// A node's knowledge of its cluster's founding, and of its peers' features. All lanes of the node share it.
+/// A node's knowledge of its cluster's founding. All lanes of the node share it.
 #[derive(Clone, Debug, Default)]
 pub struct FoundingState {
     pub(crate) saved: SavedFounding,
@@ -54,26 +49,18 @@ pub struct FoundingState {
     is_older_copy: bool,
     /// Peers that have exchanged a greeting with this process, accepted or not.
     greeted: NodeSet,
-    pub(crate) features: PeerFeatures,
-    /// This node's [`Origin::held_format`].
-    pub(crate) held_format: u8,
 }
 
 impl FoundingState {
     /// Creates the state of a starting process.
     pub(crate) fn new(saved: SavedFounding, peers: NodeSet) -> FoundingState {
-        let mut state = FoundingState { saved, peers, ..FoundingState::default() };
-        state.trust_as_readers(saved.rewrite_readers);
-        for peer in saved.writer_peers.iter() {
-            state.features.set(peer, Feature::Writers, true);
-        }
-        state
+        FoundingState { saved, peers, ..FoundingState::default() }
     }
 
     pub(crate) fn origin(&self) -> Origin {
         let SavedFounding { founding, restored, exists, .. } = self.saved;
         let founding = founding.or(restored.map(|start| start.source.provisional()));
-        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival), held_format: self.held_format }
+        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival) }
     }
 
     /// Returns whether this node may help to elect a leader whose log is empty.
@@ -137,20 +124,8 @@ impl FoundingState {
     }
 
     /// Records a new connection with a peer.
-    pub(crate) fn connected(&mut self, peer: NodeId, extensions: &Extensions) {
+    pub(crate) fn connected(&mut self, peer: NodeId) {
         self.rival.take_if(|(rival, _)| *rival == peer);
-        self.features.note_greeting(peer, extensions);
-        let holding = self.features.without(Feature::AllowsWriters);
-        self.saved.writer_peers = self.features.with(Feature::Writers).difference(holding);
-        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
-    }
-
-    /// Counts these peers as readers of log format 3, unless a greeting has shown otherwise.
-    pub(crate) fn trust_as_readers(&mut self, peers: NodeSet) {
-        for peer in peers.difference(self.features.without(Feature::Rewrites)).iter() {
-            self.features.set(peer, Feature::Rewrites, true);
-        }
-        self.saved.rewrite_readers = self.features.with(Feature::Rewrites);
     }
 }
 
@@ -199,7 +174,7 @@ mod tests {
         let (mut dialer, mut acceptor) = (node(5), node(6));
         dialer.rejected_by(PEER, over_the_wire(acceptor.review(PEER, dialer.origin(), Ok(()))));
         assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
-        acceptor.connected(PEER, &Extensions::CLIENT);
+        acceptor.connected(PEER);
         assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
     }
 
@@ -220,19 +195,6 @@ mod tests {
         for (mut one, mut other, accepts) in cases {
             assert_eq!(one.review(PEER, other.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
             assert_eq!(other.review(PEER, one.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
-        }
-    }
-
-    #[test]
-    fn last_greeting_says_whether_a_peer_reads_rewritten_entries() {
-        let mut state = node(5);
-        for (format_max, reads) in [(3, true), (2, false), (3, true)] {
-            let versions = crate::wire::hello::Versions { format_max, ..Extensions::CLIENT.versions };
-            state.connected(PEER, &Extensions { versions, ..Extensions::CLIENT });
-            assert_eq!(
-                (state.saved.rewrite_readers.contains(PEER), state.features.without(Feature::Rewrites).contains(PEER)),
-                (reads, !reads)
-            );
         }
     }
 

@@ -94,8 +94,7 @@ impl Broker {
     /// Serves as controller and group coordinator until this node no longer leads the catalog's shard.
     async fn coordinate(&self, term: Term) -> KafkaResult<()> {
         self.cluster.survey().await?;
-        let draws_id = self.cluster.view.borrow().is_upgraded();
-        let writer = Rc::new(CatalogWriter::recover(&self.catalog, term, draws_id).await?);
+        let writer = Rc::new(CatalogWriter::recover(&self.catalog, term).await?);
         let coordinator = Rc::new(Coordinator::new(Rc::clone(&writer)));
         self.coordinator.replace(Some(Rc::clone(&coordinator)));
         tokio::select! {
@@ -155,18 +154,10 @@ impl Broker {
         }
         let changes_setting = match self.options.topics.get(name) {
             Some(declared) => replaced_ms.is_some_and(|replaced_ms| replaced_ms != declared.retention_ms),
-            None => replaced_ms.is_none() && self.protects_retention(&topic),
+            None => replaced_ms.is_none() && topic.retention_ms > 0,
         };
         let is_due = (changes_setting || retention_ms != topic.retention_ms) && self.coordinator().is_ok();
         (is_due && self.has_equal_files()).then_some(TopicAction::AdoptFiles)
-    }
-
-    /// Returns whether the retention of a topic outside the file is stored as a client's setting, which outlasts a
-    /// declaration without a retention. Settings need version 2, which would close the way back to release 0.1.0, so
-    /// a catalog that an earlier release has begun must have that version already.
-    pub(super) fn protects_retention(&self, topic: &Topic) -> bool {
-        let is_new = self.catalog.state().cluster_id.is_some_and(|id| id != 0);
-        topic.retention_ms > 0 && (is_new || self.catalog.has_version_2()) && self.outdated_member().is_none()
     }
 
     pub(super) fn has_equal_files(&self) -> bool {
@@ -176,10 +167,8 @@ impl Broker {
     /// Returns the id that clients see. `None` while this node has not read it yet.
     pub(super) fn cluster_id(&self) -> Option<String> {
         let name = &self.options.cluster;
-        let has_no_id =
-            !self.cluster.view.borrow().is_upgraded() && self.cluster.was_current() || self.coordinator().is_ok();
         match self.catalog.state().cluster_id {
-            None => has_no_id.then(|| name.clone()),
+            None => self.coordinator().is_ok().then(|| name.clone()),
             Some(0) => Some(name.clone()),
             Some(id) => Some(format!("{name}-{id:016x}")),
         }
@@ -203,12 +192,6 @@ impl Broker {
     /// Returns the number of nodes that have each committed record.
     pub(super) fn majority(&self) -> usize {
         self.cluster.view.borrow().voters().majority()
-    }
-
-    /// Returns a member that may not read version 2 of journals, unless the cluster uses that version already.
-    pub(super) fn outdated_member(&self) -> Option<NodeId> {
-        let held = self.options.holds_version_2.then_some(self.options.node);
-        held.or_else(|| self.cluster.view.borrow().outdated_member()).filter(|_| !self.catalog.has_version_2())
     }
 
     /// Brings the catalog up to date if it lacks one of these partitions. The partition may have just been created.

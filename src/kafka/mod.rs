@@ -99,8 +99,6 @@ pub(crate) struct GatewayOptions {
     pub(crate) default_partitions: u32,
     /// Time for which a group that was empty waits for a further member.
     pub(crate) initial_rebalance_delay: Duration,
-    /// Whether `compatible_with` holds version 2 of the journals back.
-    pub(crate) holds_version_2: bool,
     /// `None` without an engine.
     pub(crate) watermarks: Option<Arc<WatermarkTable>>,
     /// `None`: connections are plain, and every client may do everything.

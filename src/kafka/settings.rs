@@ -105,11 +105,6 @@ fn check_one(name: &str, value: Option<&str>, majority: usize) -> Result<(), Str
     if is_accepted && value.len() <= VALUE_BYTES_MAX { Ok(()) } else { Err(format!("{advice}, or remove it")) }
 }
 
-/// Returns whether a checked setting changes what a client gets.
-pub(super) fn has_effect((name, value): &SettingChange) -> bool {
-    name == RETENTION || name == BATCH_LIMIT && value.as_ref().and_then(|it| it.parse().ok()) != Some(BATCH_BYTES_MAX)
-}
-
 /// Returns the length of the longest batch that a topic accepts.
 pub(super) fn batch_bytes_max(settings: &TopicSettings) -> usize {
     settings.values.get(BATCH_LIMIT).and_then(|value| value.parse().ok()).unwrap_or(BATCH_BYTES_MAX)

@@ -1,12 +1,10 @@
 //! The knowledge that a lane shares with its links and with the other lanes of its node.
 
-use super::Observer;
 use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::types::{Incarnation, NodeId, NodeSet};
-use crate::wire::features::{Feature, PeerFeatures};
 
-/// The node around a lane: see [`Observer::host`]. No record waits for these calls.
+/// The node around a lane: see [`Observer::host`](super::Observer::host). No record waits for these calls.
 pub trait LaneHost {
     /// Returns the tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
     fn tag_of(&self, peer: NodeId) -> u32;
@@ -19,9 +17,6 @@ pub trait LaneHost {
     fn doubtful_starts(&self) -> u64 {
         self.own_incarnation().into()
     }
-
-    /// Returns the features of these peers.
-    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures;
 
     /// Returns the peers whose data directory this node has rejected since they last connected.
     fn rejected(&self) -> NodeSet;
@@ -37,7 +32,7 @@ pub trait LaneHost {
     /// Returns the peers that the preferred link is not used for.
     fn fallback(&self) -> LinkFallback;
 
-    /// Calls `change` with the node's knowledge of its cluster's founding, if the node keeps any.
+    /// Calls `change` with the node's knowledge of its cluster's founding.
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState));
 
     /// Returns whether this node, whose lane has no entries, may help to elect a leader with an empty log.
@@ -47,12 +42,10 @@ pub trait LaneHost {
     fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool;
 }
 
-/// The host of a lane in a test or a benchmark. Its peers keep their first data directory and their release.
+/// The host of a lane in a test or a benchmark. Its peers keep their first data directory.
 #[derive(Debug, Default)]
 pub struct FixedHost {
-    founding: FoundingState,
-    /// Peers of release 6ba5879.
-    pub(crate) older: NodeSet,
+    pub(crate) founding: FoundingState,
     pub(crate) incarnation: u32,
 }
 
@@ -63,20 +56,6 @@ impl LaneHost for FixedHost {
 
     fn own_incarnation(&self) -> u32 {
         self.incarnation
-    }
-
-    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
-        let mut features = self.founding.features;
-        for &peer in peers {
-            features.set(peer, Feature::LaneFrames, !self.older.contains(peer));
-            features.set(peer, Feature::Surveys, !self.older.contains(peer));
-            features.set(peer, Feature::CheckedSketches, !self.older.contains(peer));
-            features.set(peer, Feature::StreamReads, !self.older.contains(peer));
-            features.set(peer, Feature::Writers, !self.older.contains(peer));
-            features.set(peer, Feature::Charters, !self.older.contains(peer));
-            features.set(peer, Feature::SpentReserves, !self.older.contains(peer));
-        }
-        features
     }
 
     fn rejected(&self) -> NodeSet {
@@ -100,52 +79,6 @@ impl LaneHost for FixedHost {
     }
 
     fn raise_incarnation(&mut self, _: NodeId, _: Incarnation) -> bool {
-        true
-    }
-}
-
-/// Programs of release 89933f13 and earlier set no host, and answer in their observer.
-impl<O: Observer> LaneHost for O {
-    fn tag_of(&self, peer: NodeId) -> u32 {
-        self.store_tag(peer)
-    }
-
-    fn own_incarnation(&self) -> u32 {
-        Incarnation::UNKNOWN.number
-    }
-
-    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
-        let mut features = O::with_founding(self, |state| state.features).unwrap_or_default();
-        for &peer in peers {
-            features.set(peer, Feature::Releases, !self.is_legacy(peer));
-            features.set(peer, Feature::LaneFrames, self.speaks_version_4(peer));
-            features.set(peer, Feature::Charters, false);
-        }
-        features
-    }
-
-    fn rejected(&self) -> NodeSet {
-        self.rejected_peers()
-    }
-
-    fn missing_lifelines(&self) -> NodeSet {
-        NodeSet::default()
-    }
-
-    fn fallback(&self) -> LinkFallback {
-        self.link_fallback()
-    }
-
-    fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
-        O::with_founding(self, change);
-    }
-
-    fn allows_founding(&mut self) -> bool {
-        self.may_found()
-    }
-
-    fn raise_incarnation(&mut self, peer: NodeId, raised: Incarnation) -> bool {
-        self.incarnation_raised(peer, raised);
         true
     }
 }

@@ -43,13 +43,11 @@ pub use self::host::{FixedHost, LaneHost};
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::peers::shard_survey::SurveyBranch;
 pub use self::turn::{Lane, StopReason, Turn};
-use crate::identity::FoundingState;
 use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
 use crate::log::{LogUsage, RepairNote};
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, RoleChange};
-use crate::types::{Incarnation, Index, LaneId, Members, NodeId, NodeSet, ShardId};
-use crate::wire::features::Feature;
+use crate::types::{Index, LaneId, Members, NodeId, ShardId};
 
 /// The environment of a lane, as one type parameter.
 pub trait Platform {
@@ -136,19 +134,9 @@ pub trait Observer {
         let _ = (shard, to);
     }
 
-    /// From now on, only releases that read this log format open the lane's data.
-    fn way_back_ended(&mut self, needed_format: u8) {
-        let _ = needed_format;
-    }
-
     /// A request was rejected, because the cluster has bundles, or because it has none.
     fn request_contradicts_bundles(&mut self, has_bundles: bool) {
         let _ = has_bundles;
-    }
-
-    /// A peer of a release without writers has connected. It gets no entries of the shards that have a writer.
-    fn peer_lacks_writers(&mut self, peer: NodeId) {
-        let _ = peer;
     }
 
     /// A frame of a peer was dropped because its content is invalid.
@@ -156,73 +144,11 @@ pub trait Observer {
         let _ = (peer, what);
     }
 
-    /// Returns the node around the lane. By default, the methods after [`Observer::host_mut`] stand in for it.
-    fn host(&self) -> &dyn LaneHost
-    where
-        Self: Sized,
-    {
-        self
-    }
+    /// Returns the node around the lane.
+    fn host(&self) -> &dyn LaneHost;
 
-    /// Returns [`Observer::host`] for changes.
-    fn host_mut(&mut self) -> &mut dyn LaneHost
-    where
-        Self: Sized,
-    {
-        self
-    }
-
-    /// The tag of the data directory with which a peer has connected: see [`crate::types::StoreId::tag`].
-    fn store_tag(&self, peer: NodeId) -> u32 {
-        let _ = peer;
-        0
-    }
-
-    /// The peers whose data directory this node has rejected since they last connected.
-    fn rejected_peers(&self) -> NodeSet {
-        NodeSet::default()
-    }
-
-    /// The peers that the preferred link is not used for.
-    fn link_fallback(&self) -> crate::io::LinkFallback {
-        crate::io::LinkFallback::default()
-    }
-
-    /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T>
-    where
-        Self: Sized,
-    {
-        let _ = change;
-        None
-    }
-
-    /// Whether this node, whose lane has no entries, may help to elect a leader with an empty log.
-    fn may_found(&mut self) -> bool
-    where
-        Self: Sized,
-    {
-        self.with_founding(|state| state.may_found()).unwrap_or(true)
-    }
-
-    /// Whether a peer has connected last as a node of release 55a4f9f.
-    fn is_legacy(&self, peer: NodeId) -> bool {
-        let _ = peer;
-        false
-    }
-
-    /// Whether a peer has connected last with wire version 4 or a later one.
-    fn speaks_version_4(&mut self, peer: NodeId) -> bool
-    where
-        Self: Sized,
-    {
-        self.with_founding(|state| state.features.with(Feature::LaneFrames).contains(peer)).unwrap_or(false)
-    }
-
-    /// A peer has raised the number of its data directory.
-    fn incarnation_raised(&mut self, peer: NodeId, raised: Incarnation) {
-        let _ = (peer, raised);
-    }
+    /// Returns the node around the lane, for changes.
+    fn host_mut(&mut self) -> &mut dyn LaneHost;
 }
 
 /// Options of a lane.

@@ -19,7 +19,7 @@ use crate::log::RecordClass;
 use crate::log::record::WRITER_SESSION;
 use crate::types::{Acks, ChangeStatus, ShardId, SharedBytes};
 use crate::wire;
-use crate::wire::client::{BusyReason, Outcome, Reply, Request, SubmitRequest};
+use crate::wire::client::{Outcome, Reply, Request, SubmitRequest};
 
 #[derive(Default)]
 pub(super) struct Requests {
@@ -238,10 +238,6 @@ fn on_request<P: Platform>(
         } else {
             cx.clients.answer(client, number, outcome);
         }
-        return Admission::Done;
-    }
-    if shards[at].awaits_upgrade(cx, request) {
-        cx.clients.answer(client, number, Outcome::Busy(BusyReason::Earlier));
         return Admission::Done;
     }
     if shards[at].large_record.is_some() && awaits_large_record(cx, client, request) {

@@ -110,7 +110,6 @@ impl<P: Platform> Lane<P> {
             numbered.map(|(position, shard)| Shard::new(position, &options, shard, now)).collect();
         assert!(shards.is_sorted_by_key(|shard| shard.id), "a lane finds its shards by binary search");
         let mut context = Context::new(now, options, log, observer, shards.len());
-        context.refresh_features();
         context.large_records.waiting_max = client_transport.retried_frames_max();
         for shard in &mut shards {
             shard.load_charter(&mut context);

@@ -15,7 +15,6 @@ use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::log::DoubtfulStarts;
 use crate::types::{Incarnation, NodeId, NodeSet};
-use crate::wire::features::PeerFeatures;
 
 pub(super) struct NodeHost {
     pub(super) incarnation: u32,
@@ -40,10 +39,6 @@ impl LaneHost for NodeHost {
 
     fn doubtful_starts(&self) -> u64 {
         self.doubtful_starts.0
-    }
-
-    fn features_of(&mut self, _: &[NodeId]) -> PeerFeatures {
-        self.peers.founding.features()
     }
 
     fn rejected(&self) -> NodeSet {

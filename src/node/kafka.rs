@@ -17,7 +17,6 @@ use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::config::Config;
 use crate::kafka::{Authenticator, Gateway, GatewayOptions};
-use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::os::affinity::avoid_cores;
 use crate::ring::attach::AttachPoint;
 use crate::types::{Access, NodeId};
@@ -58,7 +57,6 @@ pub(super) fn start(
         initial_rebalance_delay: Duration::from_millis(
             config.kafka.initial_rebalance_delay_ms.unwrap_or(INITIAL_REBALANCE_DELAY_MS),
         ),
-        holds_version_2: config.format_max() < REWRITTEN_LOG_VERSION,
         watermarks,
         authenticator: security.map(|security| Box::new(security) as _),
         descriptor_limit: descriptors::client_descriptor_limit(config),

@@ -49,7 +49,6 @@ use crate::watermark::table::WatermarkTable;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 use crate::wire;
 use crate::wire::client::encode_addresses;
-use crate::wire::features::Feature;
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
 
@@ -99,6 +98,8 @@ struct LanePeerRegistry {
     number: Arc<CachePadded<AtomicU32>>,
     /// The number that was sent last; 0 after a new connection.
     announced: Cell<u32>,
+    /// The peers that have ever connected to this lane.
+    met: Cell<NodeSet>,
     /// Peers whose last greeting was rejected. A greeting can be forged, so this is only a hint for operators.
     rejected: Rc<Cell<NodeSet>>,
     /// Whether a peer has rejected this node as an older copy since the last turn.
@@ -120,7 +121,7 @@ impl LanePeerRegistry {
         if number != self.announced.get() {
             self.announced.set(number);
             let frame = wire::incarnation::encode(Incarnation { number, run: self.run });
-            for peer in self.records.founding.features().with(Feature::Incarnations).iter() {
+            for peer in self.met.get().iter() {
                 let _ = link.send(peer, &[&frame]);
             }
         }
@@ -162,7 +163,8 @@ impl PeerRegistry for LanePeerRegistry {
             // Fails if the node is gone.
             let _ = self.event_sender.send(LaneEvent::PeersChanged);
         }
-        self.records.founding.update(&self.event_sender, |state| state.connected(peer, &extensions));
+        self.records.founding.update(&self.event_sender, |state| state.connected(peer));
+        self.met.set(self.met.get().union(NodeSet::from_iter([peer])));
         self.announced.set(0);
         self.lifelines.connected(peer, &extensions);
     }
@@ -358,6 +360,7 @@ impl LaneBuilder {
             run: self.identity.incarnation.run,
             number: Arc::clone(&self.number),
             announced: Cell::default(),
+            met: Cell::default(),
             rejected: Rc::default(),
             is_newly_rejected: Cell::default(),
             lifelines: Lifelines::start(&self.roster, self.identity, self.security.clone()),

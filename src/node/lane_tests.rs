@@ -6,7 +6,6 @@ use std::sync::mpsc::channel;
 use super::*;
 use crate::io::{Full, PeerEvent};
 use crate::types::Time;
-use crate::wire::hello::Versions;
 
 /// Records the recipients and the numbers that they are sent.
 #[derive(Default)]
@@ -28,33 +27,29 @@ impl PeerTransport for SentNumbers {
 }
 
 #[test]
-fn only_peers_that_support_it_are_sent_the_risen_incarnation() {
+fn incarnation_is_sent_when_it_rises_or_a_peer_connects() {
     let registry = LanePeerRegistry {
         records: SharedPeerRecords::default(),
         event_sender: channel().0,
         run: 7,
         number: Arc::default(),
         announced: Cell::default(),
+        met: Cell::default(),
         rejected: Rc::default(),
         is_newly_rejected: Cell::default(),
         lifelines: Lifelines::default(),
     };
-    let connect = |peer, wire_max| {
-        let versions = Versions { wire_max, ..Versions::OWN };
-        registry.connected(NodeId(peer), StoreId(2), Extensions { versions, ..Extensions::CLIENT });
-    };
+    let connect = |peer| registry.connected(NodeId(peer), StoreId(2), Extensions::CLIENT);
     let announce = |number| {
         let mut link = SentNumbers::default();
         registry.number.store(number, Ordering::Relaxed);
         registry.announce_incarnation(&mut link);
         link.0
     };
-    connect(1, 1);
-    connect(2, 2);
+    connect(2);
     assert_eq!(announce(4), [(2, 4)]);
     assert_eq!(announce(4), [], "it has not risen");
-    connect(3, 3);
+    connect(3);
     assert_eq!(announce(4), [(2, 4), (3, 4)], "a peer has connected");
-    connect(2, 1);
-    assert_eq!(announce(5), [(3, 5)], "a peer has returned with an earlier build");
+    assert_eq!(announce(5), [(2, 5), (3, 5)]);
 }

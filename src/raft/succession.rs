@@ -51,8 +51,6 @@ pub(crate) enum EngineRank {
     /// The node has no eligible engine, or the shard is no stream.
     #[default]
     Unable,
-    /// The node's release says nothing about engines.
-    Unknown,
     Saving,
     /// The engine has caught up, but has lagged a moment ago.
     Unsteady,
@@ -139,7 +137,7 @@ pub(crate) fn is_admitted(reason: HandoverReason, own: &Contender, next: &Conten
         HandoverReason::Stopping | HandoverReason::Leaving => true,
         HandoverReason::DiskStalled | HandoverReason::Blocked => is_fit,
         HandoverReason::LogDamaged(entry) => is_fit && next.durable >= entry,
-        HandoverReason::LogFull(last) => is_fit && next.durable >= last && stays_there(EngineRank::Unknown),
+        HandoverReason::LogFull(last) => is_fit && next.durable >= last && stays_there(EngineRank::Saving),
         HandoverReason::Slow | HandoverReason::LogLost => {
             is_fit && next.is_responsive && stays_there(EngineRank::Saving)
         }
@@ -157,7 +155,7 @@ pub(crate) fn is_admitted(reason: HandoverReason, own: &Contender, next: &Conten
         HandoverReason::Evacuation => {
             // A shard loses nothing by a move from one full log to another.
             let is_no_worse = !next.is_impaired() || own.is_impaired();
-            !next.is_behind && is_no_worse && (!own.has_engine() || next.engine >= EngineRank::Unknown)
+            !next.is_behind && is_no_worse && (!own.has_engine() || next.engine >= EngineRank::Saving)
         }
     }
 }

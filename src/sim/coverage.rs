@@ -7,7 +7,7 @@ use crate::lane::SurveyBranch;
 /// A feature of a run: its name, and whether a plan has it.
 type RunFeature = (&'static str, fn(&Plan) -> bool);
 
-const FEATURES: [RunFeature; 20] = [
+const FEATURES: [RunFeature; 19] = [
     ("an engine's threads", |plan| plan.engine && !plan.has_takeover()),
     ("a takeover with streams", |plan| plan.has_takeover() && !plan.has_bundles()),
     ("bundles", Plan::has_bundles),
@@ -22,7 +22,6 @@ const FEATURES: [RunFeature; 20] = [
     ("lost sectors", |plan| plan.loses_sectors),
     ("lost replicas", |plan| plan.disk.corrupted_max > 0),
     ("a misconfigured node", |plan| plan.misconfigured.is_some()),
-    ("an earlier release", Plan::has_older_release),
     ("datagrams", |plan| plan.net.datagrams.is_some()),
     ("narrow links", |plan| plan.bandwidth.is_some()),
     ("wrapping logs", |plan| plan.disk.segments_max.is_some()),
@@ -33,11 +32,10 @@ const FEATURES: [RunFeature; 20] = [
 const ENGINES: &[&str] = &["an engine's threads", "a takeover with streams", "bundles"];
 
 /// No run has a feature of the first list together with a feature of the second list.
-const EXCLUSIONS: [(&[&str], &[&str], &str); 7] = [
+const EXCLUSIONS: [(&[&str], &[&str], &str); 6] = [
     (ENGINES, ENGINES, "a cluster has one engine"),
     (ENGINES, &["stores", "writers"], "all shards of a cluster with an engine are its streams"),
     (ENGINES, &["a restore"], "a simulated backup has no checkpoint"),
-    (&["bundles"], &["an earlier release"], "an earlier release cannot join a cluster with bundles"),
     (
         &["one voter"],
         &["an even number of voters", "lost replicas", "a misconfigured node"],

@@ -48,7 +48,7 @@ impl PeerRegistry for SimRegistry {
 
     fn connected(&self, peer: NodeId, store: StoreId, extensions: Extensions) {
         self.records.connected(peer, store, extensions);
-        self.founding.borrow_mut().connected(peer, &extensions);
+        self.founding.borrow_mut().connected(peer);
     }
 
     fn pin(&self, peer: NodeId) {

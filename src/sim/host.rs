@@ -1,12 +1,10 @@
 //! The node around a simulated lane.
 
 use super::environment::SharedEnvironment;
-use super::net::node_index;
 use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::types::{Incarnation, NodeId, NodeSet};
-use crate::wire::features::{Feature, PeerFeatures};
 
 pub(super) struct SimHost {
     pub(super) env: SharedEnvironment,
@@ -30,24 +28,6 @@ impl LaneHost for SimHost {
 
     fn doubtful_starts(&self) -> u64 {
         self.env.borrow().nodes[self.node].doubtful_starts.0
-    }
-
-    fn features_of(&mut self, peers: &[NodeId]) -> PeerFeatures {
-        let env = self.env.borrow();
-        let mut features = env.nodes[self.node].founding.borrow().features;
-        for &peer in peers {
-            let are_current = !env.plan.is_older_release(self.node) && !env.plan.is_older_release(node_index(peer));
-            features.set(peer, Feature::Releases, true);
-            features.set(peer, Feature::LaneFrames, are_current);
-            features.set(peer, Feature::Surveys, are_current);
-            features.set(peer, Feature::CheckedSketches, are_current);
-            features.set(peer, Feature::StreamReads, are_current);
-            features.set(peer, Feature::EngineProgress, are_current);
-            features.set(peer, Feature::Charters, are_current);
-            features.set(peer, Feature::SpentReserves, are_current);
-            features.set(peer, Feature::Writers, !env.plan.lacks_writers(node_index(peer)));
-        }
-        features
     }
 
     fn rejected(&self) -> NodeSet {

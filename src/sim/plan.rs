@@ -366,8 +366,7 @@ impl Plan {
             self.rots = true;
             self.spare_replicas();
             self.disk.evict_ppm = *random.pick(&[0, 1_000, 10_000, 100_000]);
-            let may_lose_sectors = self.mixes() || !self.has_older_release();
-            self.loses_sectors = may_lose_sectors && random.chance(700_000) || self.aims_at_damage();
+            self.loses_sectors = random.chance(700_000) || self.aims_at_damage();
             self.flips_bits = !self.loses_sectors || self.mixes() && random.chance(200_000);
         }
     }

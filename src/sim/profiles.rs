@@ -96,7 +96,6 @@ impl Plan {
             (self.rots && loses_replicas, "a repair may wait for a lost replica"),
             (self.rots && !has_fixed_voters, "the last copy of an entry may be on a node without a vote"),
             (self.rots && self.voters < 3, "no leader is elected without the entries that one node has lost"),
-            (self.loses_sectors && self.has_older_release(), "a node of an earlier release answers no survey"),
             (self.changes_members && loses_replicas, "a few voters may need the lost replica"),
             (self.stores.is_some() && !has_plain_stores, "a full log may need every node, and a fast link"),
         ];

@@ -1,7 +1,6 @@
 //! A quiet shard beside busy ones. Clients release little of it or nothing, so logs that wrap must rewrite its entries.
 
 use super::environment::{Environment, SimEvent};
-use super::net::node_id;
 use super::plan::Plan;
 use crate::io::DiskWrite;
 use crate::log::record;
@@ -51,14 +50,10 @@ impl Environment {
     }
 
     /// Whether the cluster must serve without a release of the quiet shard: its entries fit the room that even a full
-    /// log keeps for rewrites, all disks are sound, and every node knows that all others read rewritten entries.
+    /// log keeps for rewrites, and all disks are sound.
     fn must_rewrite(&self) -> bool {
-        let knows_all = |node: usize| {
-            let readers = self.nodes[node].founding.borrow().saved.rewrite_readers;
-            (0..self.plan.nodes).all(|peer| peer == node || readers.contains(node_id(peer)))
-        };
         self.quiet_bytes <= self.plan.disk.segment_bytes / 16
-            && (0..self.plan.nodes).all(|node| !self.nodes[node].disk.corrupted && knows_all(node))
+            && (0..self.plan.nodes).all(|node| !self.nodes[node].disk.corrupted)
     }
 
     /// Counts a write with rewritten entries. The node may crash during the rewrite, or right after it.

@@ -21,13 +21,6 @@ fn same_seed_gives_same_run() {
     }
 }
 
-#[test]
-fn node_with_oldest_joins_an_earlier_release_without_a_checkpoint() {
-    let plan = Plan::draw(255_055_924_796_358, &Bounds::default());
-    assert!(plan.engine && !plan.needs_checkpoints() && plan.has_older_release());
-    assert!(clean(plan.seed, &Bounds::default()).counts.restarts > 0);
-}
-
 /// This run tries to damage the batch with the bases on all three nodes, twice in a sector that holds no base.
 #[test]
 fn last_copy_of_a_base_keeps_its_whole_batch() {

@@ -29,9 +29,6 @@ use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};
 
-/// The first wire version with the leases of engines, and with confirmed reads.
-pub(crate) const LEASES_SINCE: u8 = 5;
-
 /// The first wire version in which a node advises its engine on checkpoints, and confirms reads of every stream.
 pub(crate) const ADVICE_SINCE: u8 = 7;
 

@@ -5,7 +5,6 @@
 //!      8 term      u64  the sender's term of shard 0, if its log cannot name a founding; else 0
 //!     16 exists    u8   1: the sender knows that the cluster exists
 //! ```
-//! A peer gets this frame only if its greeting states [`super::hello::Extensions::shape`].
 
 use super::DecodeError;
 use super::frame::{self, FrameKind};
@@ -23,13 +22,11 @@ pub struct Origin {
     pub exists: bool,
     /// Another founding, which a peer of the node runs. Only a welcome carries it.
     pub rival: Option<FoundingId>,
-    /// The newest log format that the node's `compatible_with` allows; 0 without that key. Only greetings carry it.
-    pub held_format: u8,
 }
 
 impl Origin {
     /// The origin of a sender that states none.
-    pub const UNKNOWN: Origin = Origin { founding: None, exists: false, rival: None, held_format: 0 };
+    pub const UNKNOWN: Origin = Origin { founding: None, exists: false, rival: None };
 
     /// Returns the same origin without a provisional id.
     pub(crate) fn settled(self) -> Origin {

@@ -30,7 +30,7 @@
 //!          52 wire_min, wire_max    u8   the sender's oldest and newest version of the wire protocol; 0: version 1
 //!          54 format_max            u8   the newest log format that the sender reads; 0: version 1
 //!          55 flags                 u8   bit 0: the sender knows that the cluster exists; bit 1: a lifeline;
-//!                                        bits 2 to 5: the newest log format that its `compatible_with` allows
+//!                                        bits 2 to 5: 0, except from a node of 0.1.3 with a hold
 //!          56 run                   u64  random number of the sender's process
 //!
 //! reject    0 reason    u64  1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
@@ -57,9 +57,6 @@ use crate::types::{ClusterId, FoundingId, Incarnation, LaneId, NodeId, StoreId};
 
 /// Length of every greeting's frame.
 pub const GREETING_BYTES: usize = crate::limits::FRAME_HEADER_BYTES + frame::ROW_BYTES;
-
-/// The first wire version with lifelines.
-pub const LIFELINES_SINCE: u8 = 4;
 
 /// The oldest wire version of a node that this build works with, as its peer or as its client. Release 0.1.3 has it. A
 /// node still serves clients of all versions in [`Versions::OWN`].
@@ -353,7 +350,7 @@ impl Extensions {
             wire_min,
             wire_max,
             format_max,
-            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1 | self.origin.held_format << 2,
+            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1,
             run: bytemuck::cast(run),
         }
     }
@@ -368,12 +365,7 @@ impl Extensions {
             return Err(DecodeError::Field("wire_max"));
         }
         let incarnation = Incarnation { number: row.opened, run: bytemuck::cast(row.run) };
-        let origin = Origin {
-            founding: decode_founding(row.founding),
-            exists: row.flags & 1 == 1,
-            rival: None,
-            held_format: row.flags >> 2 & 15,
-        };
+        let origin = Origin { founding: decode_founding(row.founding), exists: row.flags & 1 == 1, rival: None };
         let is_lifeline = row.flags & 2 == 2;
         Ok(Extensions { incarnation, settings: row.settings, versions, shape: row.shape, origin, is_lifeline })
     }

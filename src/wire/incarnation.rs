@@ -5,16 +5,12 @@
 //!      8 number    u32  above 0
 //!     12 reserved       0
 //! ```
-//! A peer gets this frame only if its greeting states [`WIRE_VERSION`] or a newer one.
 
 use bytemuck::{Pod, Zeroable};
 
 use super::DecodeError;
 use super::frame::{self, FrameKind};
 use crate::types::Incarnation;
-
-/// The oldest wire version with this frame.
-pub const WIRE_VERSION: u8 = 2;
 
 #[derive(Clone, Copy, Pod, Zeroable)]
 #[repr(C)]

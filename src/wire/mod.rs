@@ -24,7 +24,6 @@ pub mod client;
 pub mod datagram;
 pub mod engine;
 pub mod ethernet;
-pub mod features;
 pub mod founding;
 pub mod frame;
 pub(crate) mod heartbeat;

@@ -60,9 +60,6 @@ const TIMEOUT_NOW: u8 = 9;
 /// The flag of a follower whose log has room only for entries that free it.
 const SPENT_RESERVE: u8 = 3;
 
-/// The first wire version with [`SPENT_RESERVE`].
-pub(crate) const SPENT_RESERVES_SINCE: u8 = 7;
-
 /// Encodes `message` for `shard` as a table row. `body_bytes` of records follow in the body.
 ///
 /// # Panics

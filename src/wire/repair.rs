@@ -2,15 +2,14 @@
 //! whole copy does not answer.
 //!
 //! ```text
-//! row  0 kind      u8   1 request, 2 copy, 3 survey, 4 sketch, 5 sketch with a checksum
+//! row  0 kind      u8   1 request, 2 copy, 3 survey, 5 sketch
 //!      1 reserved       0
-//!      4 shard     u32  1, 3, 4, 5
-//!      8 term      u64  1: of the entry; 3, 4, 5: the round
+//!      4 shard     u32  1, 3, 5
+//!      8 term      u64  1: of the entry; 3, 5: the round
 //!     16 index     u64  1: of the entry; 3: the first entry of interest; 5: CRC32C of the body
 //!     24 reserved       0
 //! ```
-//! The body of a copy is the entry as a record. `log/shards/sketch.rs` has the body of a sketch. A peer gets kinds 1
-//! and 2 only if it speaks wire version 4, kind 3 only with version 5, and kind 5 only with version 7.
+//! The body of a copy is the entry as a record. `log/shards/sketch.rs` has the body of a sketch.
 
 use bytemuck::{Pod, Zeroable};
 
@@ -19,14 +18,10 @@ use super::frame::{self, FrameBuilder, FrameKind};
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::types::{EntryId, Index, ShardId, Term, crc32c};
 
-/// The first wire version whose sketches have a checksum.
-pub(super) const CHECKED_SKETCHES_SINCE: u8 = 7;
-
 const REQUEST: u8 = 1;
 const COPY: u8 = 2;
 const SURVEY: u8 = 3;
-const SKETCH: u8 = 4;
-const CHECKED_SKETCH: u8 = 5;
+const SKETCH: u8 = 5;
 
 #[derive(Clone, Copy, Default, Pod, Zeroable)]
 #[repr(C)]
@@ -48,8 +43,8 @@ pub(crate) enum RepairMessage<'a> {
     Copy(&'a [u8]),
     /// The sender's log has a hole. It asks for the sketch of the shard from an entry on.
     Survey { shard: ShardId, round: u64, from: Index },
-    /// The answer to a survey. The body is not yet decoded. The checksum of a frame does not cover its body.
-    Sketch { shard: ShardId, round: u64, body: &'a [u8], has_checksum: bool },
+    /// The answer to a survey. The body is not yet decoded. It has a checksum of its own.
+    Sketch { shard: ShardId, round: u64, body: &'a [u8] },
 }
 
 impl<'a> RepairMessage<'a> {
@@ -73,12 +68,9 @@ impl<'a> RepairMessage<'a> {
             RepairMessage::Survey { shard, round, from } => {
                 RepairRow { kind: SURVEY, shard: shard.0, term: round, index: from.0, ..RepairRow::default() }
             }
-            RepairMessage::Sketch { shard, round, body, has_checksum: true } => {
+            RepairMessage::Sketch { shard, round, body } => {
                 let index = crc32c(body).into();
-                RepairRow { kind: CHECKED_SKETCH, shard: shard.0, term: round, index, ..RepairRow::default() }
-            }
-            RepairMessage::Sketch { shard, round, .. } => {
-                RepairRow { kind: SKETCH, shard: shard.0, term: round, ..RepairRow::default() }
+                RepairRow { kind: SKETCH, shard: shard.0, term: round, index, ..RepairRow::default() }
             }
         })
     }
@@ -98,10 +90,10 @@ impl<'a> RepairMessage<'a> {
             (SURVEY, 0) => {
                 RepairMessage::Survey { shard: frame::check_shard(row.shard)?, round: row.term, from: Index(row.index) }
             }
-            (CHECKED_SKETCH, 1..) if row.index != u64::from(crc32c(body)) => return Err(DecodeError::Checksum),
-            (SKETCH | CHECKED_SKETCH, 1..) => {
+            (SKETCH, 1..) if row.index != u64::from(crc32c(body)) => return Err(DecodeError::Checksum),
+            (SKETCH, 1..) => {
                 let shard = frame::check_shard(row.shard)?;
-                RepairMessage::Sketch { shard, round: row.term, body, has_checksum: row.kind == CHECKED_SKETCH }
+                RepairMessage::Sketch { shard, round: row.term, body }
             }
             _ => return Err(DecodeError::Field("message kind")),
         };
@@ -117,13 +109,8 @@ mod tests {
     fn messages_decode_as_encoded_and_other_shapes_are_rejected() {
         let request = RepairMessage::Request(ShardId(3), EntryId { term: Term(4), index: Index(5) });
         let survey = RepairMessage::Survey { shard: ShardId(3), round: 9, from: Index(2) };
-        let [sketch, checked] = [false, true].map(|has_checksum| RepairMessage::Sketch {
-            shard: ShardId(3),
-            round: 9,
-            body: &[7; 400],
-            has_checksum,
-        });
-        for message in [request, RepairMessage::Copy(&[7; 72]), survey, sketch, checked] {
+        let sketch = RepairMessage::Sketch { shard: ShardId(3), round: 9, body: &[7; 400] };
+        for message in [request, RepairMessage::Copy(&[7; 72]), survey, sketch] {
             let (mut head, body) = message.encode();
             assert_eq!(RepairMessage::decode(&[head.finish(), body].concat()), Ok(message));
         }

@@ -20,7 +20,6 @@ use super::{ResponseFrame, error_code, text};
 use crate::kafka::broker::Broker;
 use crate::kafka::codec::batch::{ProducerSequence, RecordBatch};
 use crate::kafka::codec::encode_response;
-use crate::kafka::store::journal::BODY_BYTES_MAX;
 use crate::kafka::store::partition::{PartitionLeader, ProducedBatch};
 use crate::kafka::{KafkaResult, random_id, settings, wall_clock_ms};
 use crate::types::{Access, Acks};
@@ -166,10 +165,7 @@ async fn find_leader(
 
 /// Checks a batch, and returns the highest timestamp of its records.
 fn check_batch(broker: &Broker, topic: &str, records: &[u8]) -> KafkaResult<i64> {
-    let needs_version_2 = records.len() > BODY_BYTES_MAX;
-    if records.len() > settings::batch_bytes_max(&broker.catalog.settings(topic))
-        || needs_version_2 && broker.outdated_member().is_some()
-    {
+    if records.len() > settings::batch_bytes_max(&broker.catalog.settings(topic)) {
         return Err(ResponseError::MessageTooLarge);
     }
     let (batch, timestamp_max) = RecordBatch::check(records, &mut broker.record_buffer.borrow_mut())?;

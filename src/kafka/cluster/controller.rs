@@ -11,7 +11,6 @@ use crate::kafka::settings::{self, RETENTION, SettingChange};
 use crate::kafka::store::catalog::{
     CATALOG_FULL, CatalogChange, CatalogKey, CatalogValue, CatalogWriter, ExplainedError, Topic, TopicId, TopicSettings,
 };
-use crate::kafka::store::catalog_state::needs_version_2;
 use crate::kafka::store::deletions::{DELETION_PENDING, PendingDeletions, deletion};
 use crate::kafka::store::journal::RETRY_PAUSE;
 use crate::types::ShardId;
@@ -80,9 +79,6 @@ impl<'a> Controller<'a> {
     pub(super) async fn execute(&mut self, request: TopicRequest) -> TopicResult {
         let TopicRequest { name, action, validate_only } = request;
         let changes = self.plan_after_deletions(&name, action).await?;
-        if changes.iter().any(needs_version_2) {
-            self.check_upgraded()?;
-        }
         if validate_only {
             return Ok(());
         }
@@ -173,15 +169,6 @@ impl<'a> Controller<'a> {
         }
     }
 
-    fn check_upgraded(&self) -> TopicResult {
-        let Some(node) = self.broker.outdated_member() else { return Ok(()) };
-        let what = format!(
-            "node {node} may run a release that cannot read this change; upgrade it, and start it once without \
-             `compatible_with` and after `plimsoll way-back unhold`"
-        );
-        Err((ResponseError::PolicyViolation, what))
-    }
-
     /// Waits until no leader accepts batches for the deleted topic that had these shards.
     async fn await_emptied(&mut self, mut shards: Vec<u32>) -> TopicResult {
         let deadline = Instant::now() + DELETION_TIMEOUT;
@@ -212,16 +199,13 @@ impl<'a> Controller<'a> {
         &self,
         name: &str,
         partitions: u32,
-        mut settings: Vec<SettingChange>,
+        settings: Vec<SettingChange>,
     ) -> Result<Vec<CatalogChange>, ExplainedError> {
         if self.broker.catalog.declared.contains_key(name) {
             return Err((
                 ResponseError::TopicAlreadyExists,
                 "kafka.topics has this topic; choose another name".to_owned(),
             ));
-        }
-        if self.check_upgraded().is_err() {
-            settings.retain(settings::has_effect);
         }
         self.deletions.check_name(name)?;
         let shards = self.free_shards(partitions)?;
@@ -282,7 +266,8 @@ impl<'a> Controller<'a> {
         if sets_retention {
             after.replaced_retention_ms = match declared_ms {
                 Some(declared_ms) => self.replaced_ms(declared_ms, topic.retention_ms),
-                None => self.broker.protects_retention(&topic).then_some(0),
+                // As a client's setting, the retention outlasts a later declaration that has none.
+                None => (topic.retention_ms > 0).then_some(0),
             };
         }
         let mut changes = vec![set_topic(name, topic)];
@@ -296,7 +281,7 @@ impl<'a> Controller<'a> {
     /// value, and the correction of this node's stray file must not look like that.
     fn replaced_ms(&self, declared_ms: u64, retention_ms: u64) -> Option<u64> {
         let view = self.broker.cluster.view.borrow();
-        if view.is_upgraded() && !view.with_other_settings(&self.broker.options, Instant::now()).is_empty() {
+        if !view.with_other_settings(&self.broker.options, Instant::now()).is_empty() {
             return Some(TopicSettings::ANY_RETENTION_MS);
         }
         (declared_ms != retention_ms).then_some(declared_ms)

@@ -127,7 +127,6 @@ impl GatewayCluster {
             let mut report = self.view.borrow().compare_settings(settings, Instant::now());
             report.catalog_permille = self.catalog.used_permille();
             let is_read = self.current_at.get().is_some();
-            report.catalog_version = if self.catalog.has_version_2() { 2 } else { is_read.into() };
             if is_read && self.catalog.has_partition_below(settings.first_shard) {
                 report.other_shards.insert(self.node);
             }
@@ -237,14 +236,7 @@ impl GatewayCluster {
     async fn current_catalog_index(&self) -> Option<Index> {
         let status = self.catalog.journal.shard.status().await.ok()?;
         let leader = status.leader.filter(|leader| *leader != self.node && status.last.term == status.term)?;
-        // A leader that has connected since the last survey would pass for a node that sends no beats.
-        self.survey().await.ok()?;
-        if self.view.borrow().is_answering(leader) {
-            return self.ask_for_index(leader).await;
-        }
-        // A leader of an earlier release only sends beats, which lack its latest changes. The last entry may be such a
-        // change, while the notice of its commit is still on its way.
-        Some(self.view.borrow().catalog_index(leader, Instant::now())?.max(status.last.index))
+        self.ask_for_index(leader).await
     }
 
     /// Asks the leader for an index that covers all changes so far. Callers that wait share the next request.
@@ -321,11 +313,6 @@ impl GatewayCluster {
     }
 
     async fn forward(&self, controller: NodeId, request: TopicRequest) -> TopicResult {
-        if !self.view.borrow().is_relaying(controller) {
-            let what =
-                format!("the controller, node {controller}, runs an earlier release; ask that node, or upgrade it");
-            return Err((ResponseError::NotController, what));
-        }
         let index =
             self.ask(controller, |id| GatewayMessage::Request { controller: controller.0, id, request }).await?;
         let _ = timeout(self.hold, self.catalog.await_applied(index)).await;

@@ -21,13 +21,13 @@ const SILENCES_WITHOUT_GATEWAY: u32 = 5;
 pub(super) struct Beat {
     /// The set of followers that are behind in a shard which the sender leads.
     pub(super) behind: u64,
-    /// The set of nodes that the sender has seen to read version 2 of journals.
+    /// The set of nodes that read version 2 of journals: all members. Gateways of release 0.1.3 wait for it.
     pub(super) upgraded: u64,
     /// An index up to which the catalog is committed.
     pub(super) catalog_index: u64,
 }
 
-/// The parts of `[kafka]` that must be equal on all nodes. Gateways of release 0.1.1 do not send them.
+/// The parts of `[kafka]` that must be equal on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SharedSettings {
     pub(super) first_shard: u32,
@@ -107,7 +107,6 @@ impl ClusterView {
     }
 
     pub(super) fn note_beat(&mut self, peer: NodeId, beat: Beat, now: Instant) {
-        self.survey.relaying.insert(peer);
         self.peers.insert(peer, PeerNews { heard_at: now, beat: Some(beat) });
     }
 
@@ -126,9 +125,9 @@ impl ClusterView {
         members.map(|(peer, (it, _))| (*peer, it.first_shard)).max_by_key(|(_, first_shard)| *first_shard)
     }
 
-    /// Returns the time of a node's last beat. This node, and a peer that sends no beats, count as heard `now`.
+    /// Returns the time of a node's last beat. This node counts as heard `now`.
     pub(super) fn heard_at(&self, node: NodeId, now: Instant) -> Option<Instant> {
-        if node == self.node || !self.is_relaying(node) {
+        if node == self.node {
             return Some(now);
         }
         self.peers.get(&node).filter(|news| news.beat.is_some()).map(|news| news.heard_at)
@@ -151,7 +150,7 @@ impl ClusterView {
         let mut report = GatewayReport::default();
         for (&peer, news) in self.peers.iter().filter(|(peer, _)| self.members().contains(**peer)) {
             let is_overdue = now >= news.heard_at + SILENCES_WITHOUT_GATEWAY * self.silence;
-            let lacks_gateway = self.is_relaying(peer) && news.beat.is_none() && is_overdue;
+            let lacks_gateway = news.beat.is_none() && is_overdue;
             let recent = self.settings.get(&peer).filter(|(_, at)| now < *at + self.silence).map(|(it, _)| it);
             if lacks_gateway || recent.is_some_and(|it| it.first_shard != own.first_shard) {
                 report.other_shards.insert(peer);
@@ -164,8 +163,7 @@ impl ClusterView {
     }
 
     pub(super) fn own_beat(&self, catalog_index: Index) -> Beat {
-        let upgraded = self.survey.relaying.difference(self.survey.holding);
-        Beat { behind: self.survey.behind.0, upgraded: upgraded.0, catalog_index: catalog_index.0 }
+        Beat { behind: self.survey.behind.0, upgraded: self.members().0, catalog_index: catalog_index.0 }
     }
 
     /// Returns all nodes that receive the log. Empty on a node that has joined and received nothing yet.
@@ -173,29 +171,13 @@ impl ClusterView {
         self.survey.members
     }
 
-    /// Returns whether the cluster has left the releases before 0.1.3 behind.
-    pub(in crate::kafka) fn is_upgraded(&self) -> bool {
-        self.survey.is_upgraded == 1
-    }
-
     pub(in crate::kafka) fn voters(&self) -> NodeSet {
         self.survey.voters
     }
 
-    /// Returns whether a node's gateway sends and receives messages. Gateways of release 6ba5879 do not.
-    pub(super) fn is_relaying(&self, peer: NodeId) -> bool {
-        self.survey.relaying.contains(peer)
-    }
-
-    /// Returns whether a node's gateway answers requests for the catalog's index.
-    pub(super) fn is_answering(&self, peer: NodeId) -> bool {
-        self.survey.answering.contains(peer)
-    }
-
-    /// Returns this node, and the peers that it hears. A peer that sends no beats counts while it has a link.
+    /// Returns this node, and the peers that it hears.
     pub(in crate::kafka) fn live(&self, now: Instant) -> NodeSet {
-        let heard =
-            self.peers.iter().filter(|(peer, news)| !self.is_relaying(**peer) || now < news.heard_at + self.silence);
+        let heard = self.peers.iter().filter(|(_, news)| now < news.heard_at + self.silence);
         heard.map(|(peer, _)| *peer).chain([self.node]).collect()
     }
 
@@ -211,24 +193,6 @@ impl ClusterView {
         let mut in_sync = self.live(now).intersection(self.members()).difference(behind);
         in_sync.insert(leader);
         in_sync
-    }
-
-    /// Returns the index that this leader's catalog had at its last beat. `None` without a recent beat.
-    pub(super) fn catalog_index(&self, leader: NodeId, now: Instant) -> Option<Index> {
-        if !self.is_relaying(leader) {
-            return Some(Index::ZERO);
-        }
-        let news = self.peers.get(&leader).filter(|news| now < news.heard_at + self.silence)?;
-        Some(Index(news.beat?.catalog_index))
-    }
-
-    /// Returns a member that may not read version 2 of journals.
-    pub(in crate::kafka) fn outdated_member(&self) -> Option<NodeId> {
-        // A node that has restarted learns from the others about a member that is down.
-        let beats = self.peers.values().filter_map(|news| news.beat);
-        let reported = beats.fold(NodeSet::default(), |all, beat| all.union(NodeSet(beat.upgraded)));
-        let upgraded = self.survey.relaying.union(reported.difference(self.survey.connected));
-        self.members().without(self.node).difference(upgraded.difference(self.survey.holding)).iter().next()
     }
 
     /// Notes that this node knows no leader of a shard. Returns whether that has lasted longer than an election.
@@ -250,24 +214,16 @@ mod tests {
     }
 
     /// Returns the view of node 1 of three, and the time.
-    fn view(connected: &[u32], relaying: &[u32]) -> (ClusterView, Instant) {
+    fn view(connected: &[u32]) -> (ClusterView, Instant) {
         let (mut view, now) = (ClusterView::new(NodeId(1), Duration::from_millis(150)), Instant::now());
-        let (voters, connected, relaying) = (set(&[1, 2, 3]), set(connected), set(relaying));
-        view.note_survey(PeerSurvey { voters, members: voters, connected, relaying, ..PeerSurvey::default() }, now);
+        let (voters, connected) = (set(&[1, 2, 3]), set(connected));
+        view.note_survey(PeerSurvey { voters, members: voters, connected, ..PeerSurvey::default() }, now);
         (view, now)
     }
 
     #[test]
-    fn key_of_one_peer_holds_version_2_back() {
-        let (mut view, _) = view(&[2, 3], &[2, 3]);
-        view.survey.holding = set(&[3]);
-        assert_eq!(view.outdated_member(), Some(NodeId(3)));
-        assert_eq!(NodeSet(view.own_beat(Index(0)).upgraded), set(&[2]));
-    }
-
-    #[test]
     fn silent_peer_is_down_although_it_has_a_link() {
-        let (mut view, start) = view(&[2, 3], &[2, 3]);
+        let (mut view, start) = view(&[2, 3]);
         assert_eq!(view.live(start), set(&[1, 2, 3]));
         let later = start + SILENCE_MIN;
         assert!(!view.hears_majority(later));
@@ -277,30 +233,15 @@ mod tests {
 
     #[test]
     fn leader_says_which_followers_are_in_sync() {
-        let (mut view, now) = view(&[2, 3], &[2, 3]);
-        assert_eq!(view.catalog_index(NodeId(2), now), None);
-        view.note_beat(NodeId(2), Beat { behind: set(&[1]).0, catalog_index: 9, ..Beat::default() }, now);
+        let (mut view, now) = view(&[2, 3]);
+        view.note_beat(NodeId(2), Beat { behind: set(&[1]).0, ..Beat::default() }, now);
         assert_eq!((view.in_sync(NodeId(2), now), view.in_sync(NodeId(3), now)), (set(&[2, 3]), set(&[1, 2, 3])));
-        assert_eq!(view.catalog_index(NodeId(2), now), Some(Index(9)));
-    }
-
-    #[test]
-    fn earlier_release_is_alive_without_beats_and_keeps_version_1() {
-        let beat = Beat { upgraded: set(&[1, 3]).0, ..Beat::default() };
-        let (mut mixed, now) = view(&[2, 3], &[2]);
-        mixed.note_beat(NodeId(2), beat, now);
-        assert_eq!((mixed.live(now + SILENCE_MIN), mixed.outdated_member()), (set(&[1, 3]), Some(NodeId(3))));
-
-        let (mut restarted, now) = view(&[2], &[2]);
-        assert_eq!(restarted.outdated_member(), Some(NodeId(3)));
-        restarted.note_beat(NodeId(2), beat, now);
-        assert_eq!(restarted.outdated_member(), None);
     }
 
     #[test]
     fn peers_with_other_settings_or_without_a_gateway_are_reported() {
         let own = SharedSettings { first_shard: 4, checksum: 7 };
-        let (mut view, start) = view(&[2, 3], &[2, 3]);
+        let (mut view, start) = view(&[2, 3]);
         let differing = |view: &ClusterView, now| {
             let report = view.compare_settings(own, now);
             (report.other_shards, report.other_settings)
@@ -316,9 +257,9 @@ mod tests {
 
     #[test]
     fn catalog_is_as_old_as_the_last_beat_of_its_leader() {
-        let (mut view, start) = view(&[2, 3], &[2]);
+        let (mut view, start) = view(&[2, 3]);
         let now = start + SILENCE_MIN / 2;
-        assert_eq!([1, 2, 3].map(|node| view.heard_at(NodeId(node), now)), [Some(now), None, Some(now)]);
+        assert_eq!([1, 2, 3].map(|node| view.heard_at(NodeId(node), now)), [Some(now), None, None]);
         view.note_beat(NodeId(2), Beat::default(), start);
         assert_eq!(view.heard_at(NodeId(2), now), Some(start));
     }
@@ -337,7 +278,7 @@ mod tests {
 
     #[test]
     fn each_election_gets_its_time() {
-        let (mut view, start) = view(&[2], &[2]);
+        let (mut view, start) = view(&[2]);
         assert!(!view.misses_leader(ShardId(0), Term(1), start));
         assert!(view.misses_leader(ShardId(0), Term(1), start + SILENCE_MIN));
         assert!(!view.misses_leader(ShardId(0), Term(2), start + SILENCE_MIN));

@@ -244,10 +244,6 @@ impl Catalog {
         self.shard_changes[&shard.0].subscribe()
     }
 
-    pub(in crate::kafka) fn has_version_2(&self) -> bool {
-        self.state.borrow().has_version_2
-    }
-
     /// Returns whether a topic uses a shard with a lower number.
     pub(in crate::kafka) fn has_partition_below(&self, shard: u32) -> bool {
         self.state.borrow().lowest_owned().is_some_and(|lowest| lowest < shard)
@@ -365,14 +361,10 @@ pub(in crate::kafka) struct CatalogWriter {
 }
 
 impl CatalogWriter {
-    /// With `draws_id`, a catalog without records gets a cluster id.
-    pub(in crate::kafka) async fn recover(
-        catalog: &Rc<Catalog>,
-        term: Term,
-        draws_id: bool,
-    ) -> KafkaResult<CatalogWriter> {
+    /// A catalog without records gets a cluster id.
+    pub(in crate::kafka) async fn recover(catalog: &Rc<Catalog>, term: Term) -> KafkaResult<CatalogWriter> {
         let (writer, mut state): (_, CatalogState) = JournalWriter::recover(&catalog.journal, term).await?;
-        if state.cluster_id.is_none() && draws_id {
+        if state.cluster_id.is_none() {
             let header = writer.next_header().with_cluster_id(random_id());
             catalog.applied.send_replace(writer.append_snapshot(header, &state.snapshot()).await?);
             state.cluster_id = Some(header.cluster_id());

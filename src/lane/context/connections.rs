@@ -1,20 +1,17 @@
 //! The peers that are connected to the lane.
 
 use crate::types::{NodeId, NodeSet, StoreTags};
-use crate::wire::features::{Feature, PeerFeatures};
 
 /// The data directories with which the peers have connected.
 #[derive(Default)]
 pub(crate) struct ConnectedPeers {
     connected: NodeSet,
     /// The peers that have ever connected to this lane.
-    pub(super) met: NodeSet,
+    met: NodeSet,
     /// The peers that the configuration no longer has.
     pub(crate) deleted: NodeSet,
     /// Tags of the present and former connections.
     stores: StoreTags,
-    /// The node's record, as of the lane's last new connection.
-    pub(crate) features: PeerFeatures,
     /// A peer has granted a vote, or an entry has committed, in this turn.
     pub(crate) have_peers_promised: bool,
     /// A peer has connected or become a member since the link last pinned its peers, or it never has.
@@ -36,14 +33,14 @@ impl ConnectedPeers {
         self.connected = self.connected.difference(NodeSet::from_iter([peer]));
     }
 
-    /// Returns the connected peers that have a feature.
-    pub(crate) fn with(&self, feature: Feature) -> NodeSet {
-        self.connected.intersection(self.features.with(feature))
+    /// Returns the peers that are connected now.
+    pub(crate) fn connected(&self) -> NodeSet {
+        self.connected
     }
 
-    /// Returns the connected peers that lack a feature.
-    pub(crate) fn without(&self, feature: Feature) -> NodeSet {
-        self.connected.intersection(self.features.without(feature))
+    /// Returns the peers that have ever connected to this lane.
+    pub(crate) fn met(&self) -> NodeSet {
+        self.met
     }
 
     /// The tag of a connected peer's directory.

@@ -55,8 +55,7 @@ pub(crate) struct EngineWatch {
 pub(crate) struct HeldLease {
     pub(crate) client: ClientRef,
     pub(crate) terms: LeaseRequest,
-    /// `None` for an engine of an earlier release, which renews nothing. It counts as leading after its claim.
-    pub(crate) renewed_at: Option<Time>,
+    pub(crate) renewed_at: Time,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +111,7 @@ impl EngineWatch {
 
     /// Extends all deadlines by a time during which this lane did not run.
     pub(crate) fn extend_deadlines(&mut self, by: Duration) {
-        let renewal = self.lease.as_mut().and_then(|lease| lease.renewed_at.as_mut());
+        let renewal = self.lease.as_mut().map(|lease| &mut lease.renewed_at);
         for time in self.notes.iter_mut().map(|note| &mut note.heard_at).chain(renewal) {
             *time = time.plus(by);
         }

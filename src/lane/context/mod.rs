@@ -41,9 +41,8 @@ use super::{LaneOptions, Observer, Platform};
 use crate::identity::FoundingState;
 use crate::log::Log;
 use crate::raft::{Effects, ReadId};
-use crate::types::{NodeSet, Time};
+use crate::types::Time;
 use crate::wire::client::NodeFacts;
-use crate::wire::features::Feature;
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
 pub(super) struct Context<P: Platform> {
@@ -128,23 +127,11 @@ impl<P: Platform> Context<P> {
         self.observer.host_mut()
     }
 
-    /// Calls `change` with the node's knowledge of its cluster's founding. Returns `None` if the node keeps none.
-    pub(super) fn with_founding<T>(&mut self, mut change: impl FnMut(&mut FoundingState) -> T) -> Option<T> {
+    /// Calls `change` with the node's knowledge of its cluster's founding.
+    pub(super) fn with_founding<T>(&mut self, mut change: impl FnMut(&mut FoundingState) -> T) -> T {
         let mut result = None;
         self.host_mut().change_founding(&mut |state| result = Some(change(state)));
-        result
-    }
-
-    /// Copies the node's record of the peers' features.
-    pub(super) fn refresh_features(&mut self) {
-        let peers = core::mem::take(&mut self.options.peers);
-        self.connected_peers.features = self.host_mut().features_of(&peers);
-        self.options.peers = peers;
-    }
-
-    /// Returns the peers that had a feature at their last connection to this lane.
-    pub(super) fn peers_with(&self, feature: Feature) -> NodeSet {
-        self.connected_peers.features.with(feature).intersection(self.connected_peers.met)
+        result.expect("a host calls the function")
     }
 }
 

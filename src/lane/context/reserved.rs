@@ -10,8 +10,7 @@
 
 use super::Context;
 use crate::lane::Platform;
-use crate::types::{NodeId, Purpose, ShardId};
-use crate::wire::features::Feature;
+use crate::types::{Purpose, ShardId};
 
 impl<P: Platform> Context<P> {
     pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
@@ -25,10 +24,8 @@ impl<P: Platform> Context<P> {
 
     /// Whether this follower tells the shard's leader that its log has room only for snapshots.
     #[cold]
-    pub(crate) fn reports_spent_reserve(&self, shard: ShardId, leader: NodeId) -> bool {
-        self.is_reserved(shard)
-            && self.log.has_spent_reserve()
-            && self.peers_with(Feature::SpentReserves).contains(leader)
+    pub(crate) fn reports_spent_reserve(&self, shard: ShardId) -> bool {
+        self.is_reserved(shard) && self.log.has_spent_reserve()
     }
 
     /// Whether the shard is a stream of an engine, or may become one.

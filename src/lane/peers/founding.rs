@@ -23,7 +23,6 @@ use crate::limits::ENTRY_BYTES_MAX;
 use crate::raft::{Message, Role};
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId, Term};
 use crate::wire::client::encode_founding;
-use crate::wire::features::Feature;
 use crate::wire::founding::FoundingNote;
 
 /// A lane's part in finding the id.
@@ -57,22 +56,21 @@ impl FoundingSearch {
             FirstEntry::Unnamed | FirstEntry::Unknown => first.and_then(|shard| shard.draw_founding(cx, self.unnamed)),
             FirstEntry::Pending => None,
         };
-        let updated = cx.with_founding(|state| {
+        let (origin, has_entries) = cx.with_founding(|state| {
             state.has_entries |= has_entries(shards);
             state.saved.exists |= shards.iter().any(|shard| shard.raft.commit() > Index::ZERO);
             if let Some(random) = found {
                 state.adopt(state.saved.restored.map_or(random, |start| start.source.completed_by(random)));
             }
-            (state.origin().settled(), state.features.with(Feature::Founding), state.has_entries)
+            (state.origin().settled(), state.has_entries)
         });
-        let Some((origin, recipients, has_entries)) = updated else { return };
         let is_new = core::mem::replace(&mut self.known, origin.founding).is_none();
         let askers = core::mem::take(&mut self.askers);
         self.is_done = origin.founding.is_some() && has_entries;
         if let Some(first) = first {
             let is_unnamed = origin.founding.is_none() && matches!(entry, FirstEntry::Unnamed | FirstEntry::Unknown);
             let frame = FoundingNote { origin, unnamed_in: is_unnamed.then(|| first.raft.term()) }.encode();
-            for peer in if is_new { recipients } else { recipients.intersection(askers) }.iter() {
+            for peer in if is_new { cx.connected_peers.met() } else { askers }.iter() {
                 // A peer that lacks the id asks again.
                 let _ = link.send(peer, &[&frame]);
             }
@@ -155,7 +153,7 @@ fn has_entries(shards: &[Shard]) -> bool {
 
 impl Shard {
     fn first_entry<P: Platform>(&self, cx: &mut Context<P>) -> FirstEntry {
-        let index = match cx.with_founding(|state| state.saved.restored).flatten() {
+        let index = match cx.with_founding(|state| state.saved.restored) {
             Some(RestoredStart { entry, .. }) => entry,
             // A node that joins cannot know whether the entry is from a backup, and so from another founding.
             None if cx.options.store_tag != 0 => return FirstEntry::Unknown,

@@ -21,7 +21,6 @@ use crate::lane::shard::Shard;
 use crate::lane::shard::rest::RestState;
 use crate::lane::{Observer, Platform};
 use crate::types::{NodeId, Time};
-use crate::wire::features::Feature;
 use crate::wire::heartbeat::Heartbeat;
 
 /// Wakes the shards of late peers, and sends the heartbeats and answers that are due. Call it before the shards' ticks.
@@ -40,7 +39,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: 
         shards[position].rest_if_idle(cx);
         from = position + 1;
     }
-    let supporting = cx.peers_with(Feature::LaneFrames);
+    let met = cx.connected_peers.met();
     let Heartbeats { peers, frame, .. } = &mut cx.heartbeats;
     let mut has_sent = false;
     for peer in peers {
@@ -48,7 +47,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: 
         if core::mem::take(&mut peer.is_answer_due) {
             has_sent |= link.send(peer.id, &[Heartbeat::encode(frame, true, peer.refused.words())]).is_ok();
         }
-        if is_due && supporting.contains(peer.id) && !(peer.level.is_empty() && peer.absent.is_empty()) {
+        if is_due && met.contains(peer.id) && !(peer.level.is_empty() && peer.absent.is_empty()) {
             has_sent |= link.send(peer.id, &[Heartbeat::encode(frame, false, peer.level.words())]).is_ok();
         }
     }

@@ -27,7 +27,6 @@ use crate::raft::{Input, Message};
 use crate::types::{NodeId, ShardId};
 use crate::wire;
 use crate::wire::engine::EngineMessage;
-use crate::wire::features::Feature;
 use crate::wire::founding::FoundingNote;
 use crate::wire::repair::RepairMessage;
 
@@ -47,10 +46,6 @@ impl Peers {
         match event {
             PeerEvent::Up(peer) => {
                 cx.connected_peers.has_new_peers = true;
-                cx.refresh_features();
-                if cx.log.has_writers() && cx.connected_peers.features.without(Feature::Writers).contains(peer) {
-                    cx.observer.peer_lacks_writers(peer);
-                }
                 if let Some(window) = cx.outbox.window(peer) {
                     window.restart(cx.now);
                 }

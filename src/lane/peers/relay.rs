@@ -13,7 +13,6 @@ use crate::lane::shard::Shard;
 use crate::types::{NodeId, NodeSet, SharedBytes};
 use crate::wire;
 use crate::wire::client::{GatewayReport, PeerSurvey, push_relayed};
-use crate::wire::features::Feature;
 
 /// Bytes of received messages from which further ones are dropped, until the gateway takes them.
 const INBOX_BYTES_MAX: usize = 64 << 10;
@@ -59,14 +58,10 @@ impl GatewayRelay {
             voters: report.voters,
             members: report.members,
             connected: report.connected,
-            relaying: cx.peers_with(Feature::LaneFrames),
-            answering: cx.peers_with(Feature::Charters),
             behind: shards.iter().flat_map(Shard::followers_behind).collect(),
-            holding: cx.connected_peers.features.without(Feature::AllowsJournal2),
-            is_upgraded: (!shards[position].may_go_back(cx)).into(),
         };
         if !message.is_empty() {
-            self.outgoing.push((survey.connected.intersection(survey.relaying), wire::relay::encode(&message)));
+            self.outgoing.push((survey.connected, wire::relay::encode(&message)));
         }
         survey
     }

@@ -19,7 +19,6 @@ use crate::log::{LogEvent, OVERDUE_TICKS, ShardDamage};
 use crate::raft::succession::HandoverReason;
 use crate::raft::{Fitness, Input, Role, Span};
 use crate::types::{EntryId, Index, NodeId, ShardId, Time};
-use crate::wire::features::Feature;
 use crate::wire::repair::RepairMessage;
 
 /// Number of ticks in an election timeout. Each tick repeats requests that have no answer.
@@ -213,8 +212,7 @@ fn is_any_scan_stuck<P: Platform>(cx: &Context<P>) -> bool {
 #[cold]
 fn request_copies<P: Platform>(cx: &mut Context<P>, link: &mut P::PeerTransport) {
     while let Some((shard, id)) = cx.log.next_wanted() {
-        let peers = cx.with_founding(|state| state.features.with(Feature::Founding)).unwrap_or_default();
-        for peer in peers.iter() {
+        for peer in cx.connected_peers.met().iter() {
             // A later tick repeats the request.
             survey::send(link, peer, RepairMessage::Request(shard, id));
         }

@@ -13,7 +13,6 @@ use crate::log::{LogSketch, RepairNote, ShardDamage};
 use crate::types::random::mix;
 use crate::types::{Index, NodeId, NodeSet, ShardId};
 use crate::wire::charter::CharterNote;
-use crate::wire::features::Feature;
 use crate::wire::frame::{FrameBuilder, FrameKind};
 use crate::wire::repair::RepairMessage;
 
@@ -164,10 +163,9 @@ impl Surveys {
         let Some(position) = position_of(shards, shard) else { return true };
         let mut sketch = shards[position].sketch(cx);
         sketch.keep_from(from);
-        let has_checksum = cx.peers_with(Feature::CheckedSketches).contains(peer);
-        let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode(), has_checksum });
+        let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode() });
         // The note goes second, or its repeats could use up the room for which the sketch waits.
-        if is_sent && sketch.before().is_some() && cx.peers_with(Feature::Charters).contains(peer) {
+        if is_sent && sketch.before().is_some() {
             send_note(link, peer, shards[position].charter.note(shard, [cx.options.node, peer]));
         }
         self.questions.extend((!is_sent).then_some(question));
@@ -188,7 +186,7 @@ impl Surveys {
         // These sketches must be recent: a peer may have got further entries, or dropped some.
         let from = cx.log.shard(shard).unlinked_from().or(survey.overdue);
         let is_recent = from.is_none() && !self.ticks.is_multiple_of(REFRESH_TICKS);
-        if is_recent && survey.answers.has_answered(peer) || !cx.peers_with(Feature::Surveys).contains(peer) {
+        if is_recent && survey.answers.has_answered(peer) || !cx.connected_peers.met().contains(peer) {
             return true;
         }
         // A floor depends on the terms of the peer's later entries.
@@ -235,7 +233,7 @@ impl Surveys {
         if !silent.is_empty() {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
                 "the log may have lost entries or votes of {count} shards. They stay out of their groups until node \
-                 {silent} has answered, with release 0.1.2 or a later one. If that node is gone for good, remove it from \
+                 {silent} has answered. If that node is gone for good, remove it from \
                  the members, delete its [[member]] table here, and run `plimsoll reload`"
             )));
         } else if count > 0 {

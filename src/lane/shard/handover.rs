@@ -9,7 +9,6 @@ use crate::types::NodeId;
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::EngineHints;
 use crate::wire::engine::EngineNote;
-use crate::wire::features::Feature;
 
 impl Shard {
     /// As leader, transfers the shard to its successor, if it has one. `attempts` counts the attempts that have failed.
@@ -50,9 +49,7 @@ impl Shard {
         let node = voter.node;
         voter.is_behind = self.followers_behind().any(|behind| behind == node);
         let Some(hints) = self.engine_hints(cx) else { return voter };
-        if cx.connected_peers.without(Feature::Surveys).contains(node) {
-            voter.engine = EngineRank::Unknown;
-        } else if cx.engines.has_takeover {
+        if cx.engines.has_takeover {
             let mut note = if node == cx.options.node { cx.own_note() } else { cx.engines.note_of(node) };
             // An engine that has just caught up leads sooner than any successor.
             note.has_lagged &= node != cx.options.node;

@@ -10,7 +10,6 @@ use crate::raft::succession::HandoverReason;
 use crate::raft::{ChangeError, Decision, Role};
 use crate::types::{ChangeStatus, Index, MemberChange, Members, NodeSet, Refusal};
 use crate::wire::client::{BusyReason, Outcome, ShardMembers};
-use crate::wire::features::Feature;
 
 impl Shard {
     /// Starts a change of the shard's members, unless it is refused, and returns their state. The leader, and any later
@@ -39,7 +38,7 @@ impl Shard {
         let members = self.raft.members();
         let running = cx.engines_where(|note| note.may_lead);
         let last_engines = running.intersection(members.voters);
-        let kept = running.union(cx.connected_peers.without(Feature::Surveys)).intersection(voters);
+        let kept = running.intersection(voters);
         if last_engines.is_empty() || !kept.is_empty() || voters == members.target {
             return self.change_members(cx, Some(MemberChange::Set { voters, learners }));
         }

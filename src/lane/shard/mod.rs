@@ -16,7 +16,6 @@ mod class;
 mod follower;
 mod handover;
 pub(super) mod large_records;
-mod legacy;
 mod members;
 pub(super) mod noop;
 pub(super) mod reads;
@@ -388,7 +387,8 @@ impl Shard {
         cx.timers.set(self.position, self.raft.next_wake());
         let (term, requested) = self.requested_release;
         let is_spent = self.raft.fitness() == Fitness::Impaired
-            && self.raft.leader().is_some_and(|leader| cx.reports_spent_reserve(self.id, leader));
+            && self.raft.leader().is_some()
+            && cx.reports_spent_reserve(self.id);
         for (to, mut message) in cx.effects.messages.drain(..) {
             if let Message::Append { count: 0, released, .. } = &mut message {
                 let requested = if term == self.raft.term() { requested } else { Index::ZERO };
@@ -400,11 +400,9 @@ impl Shard {
             {
                 *ack = ack.with_spent_reserve();
             }
-            if !cx.log.has_writers() || self.writer.admits(&cx.connected_peers.features, to, &mut message) {
-                cx.outbox.push(to, self.id, message, spans, &cx.log);
-                if !self.charter.settled.contains(to) {
-                    self.charter.tell(&mut cx.outbox, &cx.connected_peers, self.id, [cx.options.node, to]);
-                }
+            cx.outbox.push(to, self.id, message, spans, &cx.log);
+            if !self.charter.settled.contains(to) {
+                self.charter.tell(&mut cx.outbox, self.id, [cx.options.node, to]);
             }
         }
         self.reads.answer_indexes(cx, self.raft.leader());

@@ -11,7 +11,7 @@ pub(super) fn number_of_noop<P: Platform>(cx: &mut Context<P>, shard: ShardId, i
     if shard != ShardId(0) {
         return 0;
     }
-    let restored = cx.with_founding(|state| state.saved.restored).flatten();
+    let restored = cx.with_founding(|state| state.saved.restored);
     if id.index == restored.map_or(Index(1), |start| start.entry) { draw(cx.options.seed, id.term) } else { 0 }
 }
 

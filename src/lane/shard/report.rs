@@ -7,7 +7,7 @@ use crate::io::Disk as _;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
-use crate::limits::{BLOCK_BYTES_MAX, BUNDLED_LOG_VERSION, REWRITTEN_LOG_VERSION};
+use crate::limits::{BLOCK_BYTES_MAX, LOG_FORMAT_VERSION};
 use crate::log::{NoRoom, RecordClass};
 use crate::raft::{Fitness, Raft, Role};
 use crate::types::{Index, NodeId, NodeSet};
@@ -89,29 +89,19 @@ impl Shard {
         report.note(Symptom::NoSpace, cx.log.lacks_space() && !cx.log.has_lost_files());
     }
 
-    /// Returns the newest log format of the earliest release that opens the lane's log and this shard's records.
-    pub(crate) fn needed_format<P: Platform>(&self, cx: &Context<P>) -> u8 {
-        let of_gateway = if self.gateway_report.catalog_version < 2 { 0 } else { REWRITTEN_LOG_VERSION };
-        let has_state = cx.streams.is_some() && cx.log.shard(self.id).holds_state();
-        let of_engine = if cx.has_bundles() || has_state { BUNDLED_LOG_VERSION } else { 0 };
-        cx.log.needed_format().max(of_gateway).max(of_engine)
-    }
-
     /// Returns this node's observations about the shard. Allocates nothing.
     pub(crate) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
         let Shard { raft, commit_samples: samples, .. } = self;
         let members = raft.members();
         let peers = cx.options.peers.iter().copied();
         let connected: NodeSet = peers.filter(|peer| cx.connected_peers.store_tag(*peer).is_some()).collect();
-        // A catalog that the gateway has not read yet may have newer records.
-        let is_unread = cx.is_catalog(self.id) && self.gateway_report.catalog_version == 0;
         let mut report = HealthReport {
             voters: members.voters,
             outgoing: members.outgoing,
             members: members.all(),
             connected,
             behind: self.followers_behind().chain(self.is_behind().then_some(cx.options.node)).collect(),
-            needed_format: self.needed_format(cx).max(if is_unread { REWRITTEN_LOG_VERSION } else { 0 }).into(),
+            needed_format: LOG_FORMAT_VERSION.into(),
             node: cx.facts,
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),

@@ -4,8 +4,7 @@ use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::raft::RestingFollowers;
-use crate::types::{Index, NodeSet, Time};
-use crate::wire::features::Feature;
+use crate::types::{Index, Time};
 
 /// Whether a shard rests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,12 +37,8 @@ impl Shard {
             return;
         }
         let Some(RestingFollowers { level, absent }) = self.raft.may_rest(cx.now) else { return };
-        let connected: NodeSet = absent.iter().filter(|peer| cx.connected_peers.store_tag(*peer).is_some()).collect();
         let until = self.balance_due_at(cx, absent);
-        if level.is_empty()
-            || !level.union(connected).difference(cx.peers_with(Feature::LaneFrames)).is_empty()
-            || until <= cx.now
-        {
+        if level.is_empty() || !level.difference(cx.connected_peers.met()).is_empty() || until <= cx.now {
             return;
         }
         for peer in &mut cx.heartbeats.peers {

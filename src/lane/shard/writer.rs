@@ -17,14 +17,12 @@ use crate::io::Disk;
 use crate::lane::Platform;
 use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::lane::context::{Admission, Context};
-use crate::limits::NUMBERED_LOG_VERSION;
 use crate::limits::{ENTRY_BYTES_MAX, EPOCH_MAX};
 use crate::log::record::{FLAG_MORE, RecordKind, WRITER_SESSION, WriterState, payload_crc};
 use crate::log::{Log, NewEntry, NoRoom, OVERDUE_TICKS, RecordClass};
-use crate::raft::{Message, Role, Span};
-use crate::types::{Acks, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, Stamp, Term, Timestamp};
-use crate::wire::client::{BusyReason, EarlierMember, Outcome};
-use crate::wire::features::{Feature, PeerFeatures};
+use crate::raft::{Role, Span};
+use crate::types::{Acks, EntryId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
+use crate::wire::client::{BusyReason, Outcome};
 
 /// The knowledge of a node about a shard's writer.
 #[derive(Default)]
@@ -148,15 +146,6 @@ impl ShardWriter {
         self.committed.state.encode(into);
     }
 
-    /// Returns whether a message may go to a peer. A peer of an earlier release gets no entry and no base of a shard
-    /// with a writer. That peer could otherwise lead the shard, and would accept any record.
-    pub(super) fn admits(&self, features: &PeerFeatures, to: NodeId, message: &mut Message) -> bool {
-        let is_barred = self.at_end != Some(WriterState::Plain) && features.without(Feature::Writers).contains(to);
-        let (true, Message::Append { is_beginning, count, .. }) = (is_barred, message) else { return true };
-        *is_beginning = false;
-        *count == 0
-    }
-
     /// Notes a data entry that this leader has appended.
     #[inline]
     pub(super) fn note_appended(&mut self, entry: &NewEntry) {
@@ -270,12 +259,6 @@ impl Shard {
             Ok(last) => last,
             Err(obstacle) => return self.on_obstacle(cx, client, request, obstacle),
         };
-        if last == Stamp::ZERO
-            && let Some(member) = self.find_earlier_member(cx)
-        {
-            cx.clients.reply_with_body(client, request, &member.encode());
-            return Admission::Done;
-        }
         // A log that is full for records still lets a writer start, because that writer may have to release them.
         let appended = match cx.log.room_for_class(Some(self.id), RecordClass::Opening, 0) {
             Ok(()) => self.append(cx, opening_entry(self.id, generation, last), [][..].into()),
@@ -311,23 +294,6 @@ impl Shard {
         };
         let is_next = last.epoch.0.checked_add(1) == Some(generation.0);
         if is_next { Ok(last) } else { Err(WriterObstacle::Mismatch(last)) }
-    }
-
-    /// Returns a member that may be of a release without writers. A new log waits for no member that it has never met,
-    /// because it has no earlier release to go back to.
-    fn find_earlier_member<P: Platform>(&self, cx: &mut Context<P>) -> Option<EarlierMember> {
-        if !cx.facts.allows_format(NUMBERED_LOG_VERSION) && !cx.log.has_writers() {
-            return Some(EarlierMember { node: cx.options.node, is_known: true });
-        }
-        cx.refresh_features();
-        let features = cx.connected_peers.features;
-        let others = self.raft.members().all().without(cx.options.node);
-        let holding = if cx.log.has_writers() { NodeSet::default() } else { features.without(Feature::AllowsWriters) };
-        let earlier = others.intersection(features.without(Feature::Writers).union(holding));
-        let unknown =
-            if cx.log.is_new() { NodeSet::default() } else { others.difference(features.with(Feature::Writers)) };
-        let node = earlier.iter().chain(unknown.iter()).next()?;
-        Some(EarlierMember { node, is_known: earlier.contains(node) })
     }
 }
 

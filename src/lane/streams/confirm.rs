@@ -13,7 +13,6 @@ use crate::raft::Role;
 use crate::types::{Index, NodeId, Term};
 use crate::wire::client::{Outcome, Reply};
 use crate::wire::engine::EngineMessage;
-use crate::wire::features::Feature;
 
 /// The most requests that wait for the leader's answer.
 const FORWARDED_MAX: usize = 64;
@@ -33,12 +32,11 @@ impl Shard {
         if self.raft.role() == Role::Leader {
             return self.request_index(cx, IndexAsker::Engine { client, request, token });
         }
-        let feature = if self.serves_takeover(cx) { Feature::Surveys } else { Feature::StreamReads };
         let watch = &mut cx.engines;
         match self
             .raft
             .leader()
-            .filter(|it| cx.connected_peers.with(feature).contains(*it) && watch.forwarded.len() < FORWARDED_MAX)
+            .filter(|it| cx.connected_peers.connected().contains(*it) && watch.forwarded.len() < FORWARDED_MAX)
         {
             Some(leader) => {
                 let expires_at = cx.now.plus(cx.options.election_timeout);

@@ -19,8 +19,7 @@ use crate::types::{NodeId, SharedBytes, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
 use crate::wire::client::{LeaseAnswer, LeaseReport, LeaseRequest, Outcome, ResyncProblem, ResyncStep, SaveAnswer};
-use crate::wire::engine::{EngineCard, EngineMessage, EngineProgress, EngineState, padded};
-use crate::wire::features::Feature;
+use crate::wire::engine::{EngineMessage, EngineState, padded};
 
 /// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
 const NOTE_TIMEOUTS: u32 = 4;
@@ -44,7 +43,7 @@ impl<P: Platform> Context<P> {
 /// Continues to watch the engines after a restart.
 pub(crate) fn restore<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
     let has_registry = shards.first().is_some_and(|shard| shard.id == REGISTRY_SHARD);
-    if has_registry && cx.with_founding(|state| state.saved.has_takeover) == Some(true) {
+    if has_registry && cx.with_founding(|state| state.saved.has_takeover) {
         cx.note_takeover();
     }
 }
@@ -189,7 +188,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
 fn expire<P: Platform>(cx: &mut Context<P>) {
     let (now, lifetime) = (cx.now, NOTE_TIMEOUTS * cx.options.election_timeout);
     cx.engines.notes.retain(|note| now.since(note.heard_at) < lifetime);
-    if let Some(HeldLease { renewed_at: Some(renewed_at), terms, .. }) = cx.engines.lease
+    if let Some(HeldLease { renewed_at, terms, .. }) = cx.engines.lease
         && now.since(renewed_at) >= terms.timeout
     {
         end_lease(cx, EngineEvent::Silent(terms.timeout));
@@ -207,12 +206,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
         EngineMessage::Note { note, checkpoint, progress: watch.report.pace.progress, card: watch.report.card };
     if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
         watch.sent = Some((message, cx.now.plus(cx.options.election_timeout / 2)));
-        let plain =
-            EngineMessage::Note { note, checkpoint, progress: EngineProgress::default(), card: EngineCard::default() };
-        let current = cx.connected_peers.with(Feature::EngineProgress);
-        for peer in cx.connected_peers.with(Feature::Surveys).iter() {
-            watch.outgoing.push((peer, if current.contains(peer) { message } else { plain }));
-        }
+        watch.outgoing.extend(cx.connected_peers.connected().iter().map(|peer| (peer, message)));
     }
     let leader = first.raft.transfer_target().or(first.raft.leader());
     // The streams that a leading engine has left get its last records first.
@@ -260,7 +254,7 @@ impl Shard {
             watch.lifelines.insert(0, client);
             watch.lifelines.truncate(LIFELINES_MAX);
         } else if watch.ended != Some(client) {
-            let before = watch.lease.replace(HeldLease { client, terms, renewed_at: Some(cx.now) });
+            let before = watch.lease.replace(HeldLease { client, terms, renewed_at: cx.now });
             let card = core::mem::replace(&mut watch.report, padded(report)).card;
             watch.unfinished.on_progress(watch.report.pace.progress.stamp());
             if before.is_none_or(|before| before.terms.note != terms.note) || card != watch.report.card {

@@ -19,9 +19,6 @@ use crate::raft::succession::HandoverReason;
 use crate::types::NodeId;
 use crate::wire::engine::EngineState;
 
-/// Election timeouts that an engine of an earlier release has for its claim, after it has fetched shard 0.
-const CLAIM_TIMEOUTS: u32 = 6;
-
 /// Election timeouts between two transfers of a stream to the leader of shard 0.
 const FOLLOW_TIMEOUTS: u32 = 2;
 
@@ -45,7 +42,7 @@ impl Shard {
             }
         }
         let is_free = self.raft.transfer_target().is_none() && !cx.drain.is_requested();
-        if !is_free || cx.now < cx.engines.moves.next_at || self.awaits_earlier_engine(cx) {
+        if !is_free || cx.now < cx.engines.moves.next_at {
             return;
         }
         if !cx.engines.notes.iter().any(|peer| peer.note.is_eligible()) {
@@ -67,16 +64,6 @@ impl Shard {
         moves.made = moves.made.saturating_add(1);
         let state = if own.is_crawling { EngineState::Behind } else { own.state };
         cx.observer.engine_event(EngineEvent::LeadPassed(to, state));
-    }
-
-    /// Whether an engine of an earlier release may have fetched this shard, and is about to claim an epoch.
-    fn awaits_earlier_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
-        let is_recent = cx.now.since(cx.engines.moves.led_at) < CLAIM_TIMEOUTS * cx.options.election_timeout;
-        is_recent
-            && cx.engines.lease.is_none()
-            && !cx.engines.owes_cut
-            && self.raft.election_requested_by().is_some()
-            && self.stream.has_subscriber(|client| cx.clients.id(client).is_some() && cx.engines.ended != Some(client))
     }
 
     /// Returns each other voter in turn, once shard 0 has had no known leader for long. Only this lane's link may be

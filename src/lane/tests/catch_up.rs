@@ -8,7 +8,7 @@ const MIB: usize = 1 << 20;
 
 /// Writes this much to the first `busy` shards in turn while node 2 is away.
 fn with_backlog(shards: u32, busy: u32, record_bytes: usize, lacking_bytes: usize) -> Trio {
-    let mut trio = Trio::new(shards, NodeSet::default());
+    let mut trio = Trio::new(shards);
     trio.isolate(2);
     for number in 0..(lacking_bytes / record_bytes) as u32 {
         trio.submit(number % busy, &vec![number as u8; record_bytes]);
@@ -89,7 +89,7 @@ fn entry_above_half_a_segment_reaches_near_and_lagging_followers() {
 /// Sweeps end at damage, so each shard needs a read of its own. With memory for one read, they evicted each other.
 #[test]
 fn shards_catch_up_past_damage_in_another_shard() {
-    let mut trio = Trio::new(3, NodeSet::default());
+    let mut trio = Trio::new(3);
     for (shard, payload) in [(0, &b"first"[..]), (1, b"second"), (2, b"damaged")] {
         trio.submit(shard, payload);
         trio.run_for(TIMEOUT / 10);

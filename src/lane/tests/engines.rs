@@ -12,7 +12,7 @@ use crate::wire::engine::{EngineMessage, EngineNote, EngineState};
 const FIRST: ShardId = ShardId(0);
 
 fn trio() -> Trio {
-    let mut trio = Trio::new(1, NodeSet::default());
+    let mut trio = Trio::new(1);
     trio.serve_engines();
     trio
 }

@@ -12,14 +12,15 @@ fn only_voter_with_a_damaged_first_entry_draws_no_id_before_a_former_member_has_
     bench.lane.evict_durable();
     let number = draw(bench.lane.context.options.seed, Term(1)).to_le_bytes();
     bench.disk().image.erase_sector_with(&number);
-    bench.lane.context.observer.2 = Some(FoundingState::default());
+    bench.lane.context.observer.1 = FixedHost::default();
+    bench.lane.peers.founding = Default::default();
 
     let wait = |bench: &mut Bench| {
         for _ in 0..100 {
             bench.advance_clock(Duration::from_millis(10));
             bench.turn().unwrap();
         }
-        bench.lane.context.observer.2.as_ref().unwrap().origin()
+        bench.lane.context.observer.1.founding.origin()
     };
     let origin = wait(&mut bench);
     assert_eq!(origin.founding, None);

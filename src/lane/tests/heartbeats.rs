@@ -15,7 +15,7 @@ fn await_rest(trio: &mut Trio, nodes: &[usize]) {
 }
 
 fn resting(shards: u32) -> Trio {
-    let mut trio = Trio::new(shards, NodeSet::default());
+    let mut trio = Trio::new(shards);
     await_rest(&mut trio, &[0, 1, 2]);
     trio
 }
@@ -38,17 +38,6 @@ fn idle_shards_share_one_heartbeat_per_peer() {
     assert_eq!((trio.lag(1), trio.lag(2)), (0, 0));
     assert!(trio.arrivals.iter().flat_map(|frame| &frame.messages).all(|(shard, _)| *shard == ShardId(700)));
     await_rest(&mut trio, &[0, 1, 2]);
-}
-
-#[test]
-fn peer_of_an_older_release_gets_a_heartbeat_for_each_shard() {
-    let mut trio = Trio::new(4, NodeSet::from_iter([NodeId(3)]));
-    trio.run_for(5 * TIMEOUT);
-    assert!(trio.arrivals.iter().all(|frame| frame.to != 2 || !frame.messages.is_empty()));
-    trio.arrivals.clear();
-    trio.run_for(10 * HEARTBEAT);
-    let heartbeats = trio.arrivals.iter().filter(|frame| frame.to == 2).map(|frame| frame.messages.len());
-    assert_eq!(heartbeats.sum::<usize>(), 10 * 4);
 }
 
 #[test]

@@ -2,18 +2,20 @@
 
 use super::*;
 
-/// The reported losses, a peer of the first release, and the state of the founding if the node keeps one.
+/// The reported losses, and the host.
 #[derive(Default)]
-pub(super) struct MockObserver(pub(super) Vec<LostCommit>, pub(super) Option<NodeId>, pub(super) Option<FoundingState>);
+pub(super) struct MockObserver(pub(super) Vec<LostCommit>, pub(super) FixedHost);
 
 impl Observer for MockObserver {
-    fn with_founding<T>(&mut self, change: impl FnOnce(&mut FoundingState) -> T) -> Option<T> {
-        self.2.as_mut().map(change)
+    fn host(&self) -> &dyn LaneHost {
+        &self.1
     }
+
+    fn host_mut(&mut self) -> &mut dyn LaneHost {
+        &mut self.1
+    }
+
     fn committed_entries_lost(&mut self, _: ShardId, loss: LostCommit) {
         self.0.push(loss);
-    }
-    fn is_legacy(&self, peer: NodeId) -> bool {
-        self.1 == Some(peer)
     }
 }

@@ -1,9 +1,7 @@
-//! A follower knows that it is behind, and a node holds new formats back.
+//! A follower knows that it is behind.
 
 use super::trio::{TIMEOUT, Trio};
 use super::*;
-use crate::types::NodeSet;
-use crate::wire::client::NodeFacts;
 
 fn reports_itself_behind(trio: &Trio, node: usize) -> bool {
     trio.lanes[node].health_reports().any(|(_, report)| report.behind.contains(NodeId(node as u32 + 1)))
@@ -11,7 +9,7 @@ fn reports_itself_behind(trio: &Trio, node: usize) -> bool {
 
 #[test]
 fn follower_is_behind_from_the_first_append_until_it_has_the_entries() {
-    let mut trio = Trio::new(1, NodeSet::default());
+    let mut trio = Trio::new(1);
     trio.isolate(2);
     trio.submit(0, b"record");
     trio.run_for(10 * TIMEOUT + Duration::from_secs(2));
@@ -24,15 +22,4 @@ fn follower_is_behind_from_the_first_append_until_it_has_the_entries() {
     }
     trio.drops_entries_of = None;
     trio.run_until(10 * TIMEOUT, |trio| trio.lag(2) == 0 && !reports_itself_behind(trio, 2));
-}
-
-#[test]
-fn rewrites_wait_while_their_format_is_held_back() {
-    for (format_max, is_allowed) in [(2, false), (3, true)] {
-        let mut trio = Trio::new(1, NodeSet::default());
-        trio.lanes[0].set_facts(NodeFacts { format_max, ..NodeFacts::own() });
-        trio.run_for(2 * TIMEOUT);
-        let log = trio.lanes[0].log().describe_space();
-        assert!(log.contains(&format!("rewrites allowed {is_allowed}")), "{log}");
-    }
 }

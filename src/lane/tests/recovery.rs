@@ -3,7 +3,7 @@
 use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::raft::Role;
-use crate::wire::features::Feature;
+use crate::types::NodeSet;
 use crate::wire::repair::RepairMessage;
 
 const SHARD: ShardId = ShardId(0);
@@ -16,7 +16,7 @@ fn commit_three_records(trio: &mut Trio) {
 }
 
 fn trio_with_records() -> Trio {
-    let mut trio = Trio::new(1, NodeSet::default());
+    let mut trio = Trio::new(1);
     commit_three_records(&mut trio);
     trio
 }
@@ -39,7 +39,7 @@ fn add_empty_journal(disk: &mut MemDisk) {
 
 /// Returns three nodes of which the last has a journal, and has just started in doubt.
 fn trio_with_a_journal_and_a_doubt() -> Trio {
-    let mut trio = Trio::new(1, NodeSet::default());
+    let mut trio = Trio::new(1);
     restart_with(&mut trio, 2, add_empty_journal);
     trio.run_for(10 * TIMEOUT);
     commit_three_records(&mut trio);
@@ -171,7 +171,7 @@ fn sketch_that_is_damaged_on_its_way_is_refused() {
 
 /// All nodes lose the entry with the members, until one disk returns it. `lasting_damage` stays on every disk.
 fn assert_repaired_members_come_into_force(lasting_damage: fn(&mut MemDisk)) {
-    let mut trio = Trio::new(1, NodeSet::default());
+    let mut trio = Trio::new(1);
     let voters = NodeSet::from_iter([NodeId(1), NodeId(2)]);
     let learners = NodeSet::from_iter([NodeId(3)]);
     trio.run_for(TIMEOUT);
@@ -191,7 +191,6 @@ fn assert_repaired_members_come_into_force(lasting_damage: fn(&mut MemDisk)) {
     assert!(trio.lanes[0].shards[0].raft.members_index() < index);
 
     // The learner's disk returns the sector again. Only peers with this feature get requests for copies.
-    trio.lanes[0].context.with_founding(|state| state.features.set(NodeId(3), Feature::Founding, true));
     restart_with(&mut trio, 2, |disk| disk.image = whole);
     trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.is_unreadable(SHARD, index));
     if trio.lanes[0].context.log.is_damaged() {

@@ -117,26 +117,3 @@ fn followers_learn_of_a_release_before_the_leader_knows_the_commit() {
     }
     assert_eq!(told.last(), Some(&last), "{told:?}");
 }
-
-#[test]
-fn releases_and_changes_of_members_wait_while_a_legacy_peer_is_connected() {
-    let (mut bench, legacy, shard) = (Bench::leader(), NodeId(2), ShardId(0));
-    bench.lane.context.observer.1 = Some(legacy);
-    bench.lane.context.refresh_features();
-    bench.lane.context.connected_peers.insert(legacy, 0);
-    let release = Request::Release { request: 1, shard, through: Index(1) };
-    let (voters, learners) = ([1, 3].map(NodeId).into_iter().collect(), Default::default());
-    bench.send(ALICE, &[release, Request::SetMembers { request: 2, shard, voters, learners }]);
-    let busy = Outcome::Busy(BusyReason::Earlier);
-    assert_eq!(bench.run_and_receive(ALICE), [(1, busy), (2, busy)]);
-    assert_eq!(bench.lane.context.log.shard(shard).released(), Index::ZERO);
-    let voters = bench.lane.shards[0].raft.members().voters;
-    bench.send(ALICE, &[Request::SetMembers { request: 3, shard, voters, learners }]);
-    assert_eq!(bench.run_and_receive(ALICE), [(3, Outcome::Accepted)], "the present members need no entry");
-
-    bench.lane.context.observer.1 = None;
-    bench.lane.context.refresh_features();
-    bench.send(ALICE, &[release]);
-    bench.run_turns(4, &[legacy]);
-    assert!(matches!(bench.received(ALICE)[..], [(1, Outcome::Committed { .. })]));
-}

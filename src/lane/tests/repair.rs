@@ -196,7 +196,7 @@ fn term_does_not_return_after_all_disks_have_lost_it() {
 /// their logs begin after the returned entry.
 #[cfg(feature = "node")]
 fn trio_with_a_hole_before_the_bases() -> (Trio, EntryId) {
-    let mut trio = Trio::new(1, crate::types::NodeSet::default());
+    let mut trio = Trio::new(1);
     for payload in [&b"needle"[..], b"later", b"last"] {
         trio.submit(0, payload);
         trio.run_for(TIMEOUT);

@@ -1,45 +1,13 @@
-//! The first rewrite waits for all members, and the gateway leaves its followers room.
+//! The gateway leaves its followers room.
 
-use super::peers::{THREE, TWO};
 use super::trio::{HEARTBEAT, TIMEOUT, Trio};
 use super::*;
-use crate::lane::health::space::all_members_read_rewrites;
-use crate::raft::Message;
-use crate::types::{Access, NodeSet};
+use crate::types::Access;
 use crate::wire::client::SNAPSHOT_SERIAL;
 
-#[test]
-fn log_of_an_earlier_process_waits_for_every_member_and_a_new_log_only_for_older_ones() {
-    let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<NodeSet>();
-    let mut bench = Bench::with_voters(3, 16);
-    for is_new in [true, false] {
-        if !is_new {
-            bench.run_turns(100, &[TWO, THREE]);
-            let disk = MemDisk::with(bench.disk().image.clone(), 512, SEGMENT_BYTES);
-            bench.lane.context.log = Log::open(disk, BufferPool::new(4), log_options(1, 16)).unwrap().0;
-        }
-        let cases = [
-            (set(&[TWO, THREE]), set(&[]), true),
-            (set(&[TWO]), set(&[THREE]), false),
-            (set(&[TWO]), set(&[]), is_new),
-        ];
-        for (readers, older, expected) in cases {
-            let Lane { shards, context: cx, .. } = &mut bench.lane;
-            cx.connected_peers.features = Default::default();
-            for peer in readers.union(older).iter() {
-                cx.connected_peers.features.set(peer, Feature::Rewrites, readers.contains(peer));
-            }
-            assert_eq!(all_members_read_rewrites(shards, cx), expected, "{readers} read them, {older} not");
-        }
-    }
-}
-
 /// Returns lanes with a partition and a catalog. The logs of the `short` followers have four segments.
-fn gateway_trio(short: &[usize], older: NodeSet) -> Trio {
-    let mut trio = Trio::open(2, |_, host| {
-        host.older = older;
-        log::ClosingMark::default()
-    });
+fn gateway_trio(short: &[usize]) -> Trio {
+    let mut trio = Trio::open(2, |_, _| log::ClosingMark::default());
     for (node, lane) in trio.lanes.iter_mut().enumerate() {
         if short.contains(&node) {
             let options = log::LogOptions { node: lane.context.options.node, ..log_options(2, 4) };
@@ -72,7 +40,7 @@ fn commits(trio: &mut Trio, shard: ShardId, serial: u64) -> bool {
 #[test]
 fn gateway_leaves_a_majority_the_room_for_a_snapshot() {
     for shard in [ShardId(0), ShardId(1)] {
-        let mut trio = gateway_trio(&[1, 2], NodeSet::default());
+        let mut trio = gateway_trio(&[1, 2]);
         while commits(&mut trio, shard, 0) {}
         assert_eq!(outcome_of(&mut trio, shard, 0), Some(Outcome::LogFull));
         assert!(commits(&mut trio, shard, SNAPSHOT_SERIAL));
@@ -86,7 +54,7 @@ fn gateway_leaves_a_majority_the_room_for_a_snapshot() {
 
 #[test]
 fn one_full_follower_stops_the_gateway_only_while_the_other_is_silent() {
-    let (mut trio, shard) = (gateway_trio(&[1], NodeSet::default()), ShardId(1));
+    let (mut trio, shard) = (gateway_trio(&[1]), ShardId(1));
     while !trio.lanes[1].context.log.has_spent_reserve() {
         assert!(commits(&mut trio, shard, 0));
     }
@@ -98,13 +66,4 @@ fn one_full_follower_stops_the_gateway_only_while_the_other_is_silent() {
     trio.cuts.clear();
     trio.run_for(2 * TIMEOUT);
     assert!((0..30).all(|_| commits(&mut trio, shard, 0)));
-}
-
-#[test]
-fn leader_of_an_earlier_release_gets_no_report_of_a_spent_reserve() {
-    let mut trio = gateway_trio(&[1, 2], NodeSet::from_iter([NodeId(1)]));
-    while commits(&mut trio, ShardId(1), 0) {}
-    let mut messages = trio.arrivals.iter().flat_map(|arrival| &arrival.messages);
-    assert!(!messages.any(|(_, message)| matches!(message, Message::AppendAccepted(ack) if ack.has_spent_reserve())));
-    assert!(trio.lanes[1].context.log.has_spent_reserve());
 }

@@ -117,12 +117,8 @@ impl Trio {
         }
     }
 
-    pub(super) fn new(shards: u32, old: NodeSet) -> Trio {
-        let trio = Trio::open(shards, |_, host| {
-            host.older = old;
-            log::ClosingMark::default()
-        });
-        trio.led_by_first()
+    pub(super) fn new(shards: u32) -> Trio {
+        Trio::open(shards, |_, _| log::ClosingMark::default()).led_by_first()
     }
 
     pub(super) fn led_by_first(mut self) -> Trio {
@@ -152,12 +148,6 @@ impl Trio {
         for peer in (0..3).filter(|peer| *peer != node) {
             self.lanes[peer].link_mut().connecting.push(id(node));
         }
-    }
-
-    /// Connects the peers of node 0 anew. Those in `older` then run an earlier release.
-    pub(super) fn reconnect(&mut self, older: NodeSet) {
-        self.lanes[0].context.observer.0.older = older;
-        self.lanes[0].link_mut().connecting = vec![id(1), id(2)];
     }
 
     pub(super) fn now(&self) -> Time {

@@ -1,10 +1,8 @@
 //! The conditions on the records of writers.
 
 use super::peers::{THREE, TWO};
-use super::trio::{TIMEOUT, Trio};
 use super::*;
-use crate::types::{NodeSet, Stamp};
-use crate::wire::client::EarlierMember;
+use crate::types::Stamp;
 
 const OPENING: u64 = 1000;
 
@@ -63,31 +61,4 @@ fn refusal_waits_for_the_commit_of_the_record_that_it_names() {
     bench.run_turns(20, &[TWO, THREE]);
     let outcomes = bench.received(ALICE);
     assert!(outcomes.contains(&behind(1, 1, 1)) && outcomes.contains(&committed(1, 3)), "{outcomes:?}");
-}
-
-#[test]
-fn opening_names_a_member_of_an_earlier_release() {
-    let mut trio = Trio::new(1, NodeSet::from_iter([THREE]));
-    trio.request(&open(1), &[]);
-    trio.run_for(TIMEOUT);
-    let frames = trio.take_replies();
-    let Some(Reply::Records { records, .. }) = decode_replies(&frames[0]).unwrap().next() else { panic!("{frames:?}") };
-    assert_eq!(records, EarlierMember { node: THREE, is_known: true }.encode());
-    assert!(!trio.lanes[0].context.log.has_writers(), "the way back stays open");
-}
-
-#[test]
-fn member_that_returns_with_an_earlier_release_gets_no_entry_of_a_writer() {
-    let mut trio = Trio::new(2, NodeSet::default());
-    trio.request(&open(1), &[]);
-    trio.isolate(2);
-    trio.run_until(TIMEOUT, |trio| trio.statuses(0).next().is_some_and(|status| status.commit == Index(2)));
-    trio.cuts.clear();
-    trio.reconnect(NodeSet::from_iter([THREE]));
-    trio.submit(1, b"plain");
-    trio.run_for(3 * TIMEOUT);
-    let last: Vec<Index> = trio.statuses(2).map(|status| status.last.index).collect();
-    assert_eq!(last, [Index(1), Index(2)]);
-    trio.reconnect(NodeSet::default());
-    trio.run_until(3 * TIMEOUT, |trio| trio.lag(2) == 0);
 }

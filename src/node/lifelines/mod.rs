@@ -25,7 +25,6 @@ use crate::logging::log_info;
 use crate::os::affinity::use_all_cores;
 use crate::os::socket_holder::SocketHolder;
 use crate::types::{NodeId, NodeSet};
-use crate::wire::features::Feature;
 use crate::wire::hello::Extensions;
 
 /// Pause before a lost lifeline is dialled again. It doubles with each failure, up to [`PAUSE_MAX`].
@@ -70,7 +69,6 @@ enum DiallerEvent {
     Connected {
         peer: NodeId,
         run: u64,
-        takes_lifelines: bool,
     },
     /// The lifeline with this token has ended.
     Ended(u64),
@@ -125,11 +123,10 @@ impl Lifelines {
 
     /// Notes that a link has connected with a peer. The peer then gets the lifelines that it lacks.
     pub(super) fn connected(&self, peer: NodeId, extensions: &Extensions) {
-        let takes_lifelines = Feature::Lifelines.is_stated_in(extensions);
         // Earlier failures may concern the peer's former process.
         self.missing.set(peer, false);
-        if !self.send(DiallerEvent::Connected { peer, run: extensions.incarnation.run, takes_lifelines }) {
-            self.missing.set(peer, takes_lifelines);
+        if !self.send(DiallerEvent::Connected { peer, run: extensions.incarnation.run }) {
+            self.missing.set(peer, true);
         }
     }
 
@@ -166,9 +163,9 @@ impl Dialler {
             let next = self.peers.iter().enumerate().filter_map(|(at, peer)| Some((peer.dial_at?, at))).min();
             let wait = next.map_or(Duration::MAX, |(due, _)| due.saturating_duration_since(Instant::now()));
             match (events.recv_timeout(wait), next) {
-                (Ok(DiallerEvent::Connected { peer, run, takes_lifelines }), _) => {
+                (Ok(DiallerEvent::Connected { peer, run }), _) => {
                     self.missing.set(peer, false);
-                    self.peer(peer).on_connected(run, takes_lifelines);
+                    self.peer(peer).on_connected(run);
                 }
                 (Ok(DiallerEvent::Ended(token)), _) => {
                     for peer in &mut self.peers {
@@ -257,9 +254,6 @@ impl Dialler {
         hello.extensions.is_lifeline = true;
         let welcome = dial::greet(&mut connection, hello)?;
         self.identity.check_welcome(peer, &welcome).map_err(|error| io::Error::other(error.to_string()))?;
-        if !Feature::Lifelines.is_stated_in(&welcome.extensions) {
-            return Err(io::Error::other("its release takes no lifelines"));
-        }
         Ok((connection.socket, welcome.extensions.incarnation.run))
     }
 }
@@ -273,9 +267,9 @@ impl LifelinePeer {
         }
     }
 
-    fn on_connected(&mut self, run: u64, takes_lifelines: bool) {
+    fn on_connected(&mut self, run: u64) {
         self.set_run(run);
-        self.dial_at = takes_lifelines.then(Instant::now);
+        self.dial_at = Some(Instant::now());
         self.pause = PAUSE_MIN;
     }
 

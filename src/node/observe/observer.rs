@@ -7,14 +7,12 @@ use std::time::{Duration, Instant};
 use super::log_usage::LogUsageMonitor;
 use crate::io::DiskError;
 use crate::lane::{EngineEvent, Impairment, LaneHost, Observer};
-use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::log::{LogUsage, RepairNote};
 use crate::logging::{Level, log, log_info};
 use crate::node::members::AlignerHandle;
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
 use crate::types::{LaneId, NodeId, ShardId};
-use crate::wire::client::release_of_format;
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 pub(crate) struct LaneObserver {
@@ -241,20 +239,6 @@ impl Observer for LaneObserver {
         }
     }
 
-    fn way_back_ended(&mut self, needed_format: u8) {
-        let earlier = release_of_format(needed_format - 1);
-        let cause = if needed_format == REWRITTEN_LOG_VERSION {
-            "rewritten entries in log format 3, or a later change of Kafka topics"
-        } else {
-            "a writer in log format 4, or a repair of lost sectors"
-        };
-        let lane = self.lane;
-        log(
-            Level::Warning,
-            format_args!("lane {lane}: the way back to release {earlier} has ended: the log has {cause}"),
-        );
-    }
-
     fn request_contradicts_bundles(&mut self, has_bundles: bool) {
         if std::mem::replace(&mut self.has_explained_bundles, true) {
             return;
@@ -266,17 +250,6 @@ impl Observer for LaneObserver {
             "it needs a cluster with engine.bundles; choose another session for ordinary records"
         };
         log(Level::Warning, format_args!("lane {}: rejected a request: {reason}", self.lane));
-    }
-
-    fn peer_lacks_writers(&mut self, peer: NodeId) {
-        let lane = self.lane;
-        log(
-            Level::Warning,
-            format_args!(
-                "lane {lane}: node {peer} runs a release without writers, and gets no entries of shards with a writer. \
-                 Upgrade it"
-            ),
-        );
     }
 
     fn malformed_frame(&mut self, peer: NodeId, what: &dyn fmt::Display) {

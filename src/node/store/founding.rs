@@ -23,7 +23,6 @@ use crate::os::durable_file;
 use crate::os::spin;
 use crate::types::random::mix;
 use crate::types::{FoundingId, Incarnation, Index, NodeId, NodeSet};
-use crate::wire::features::PeerFeatures;
 use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
 
@@ -47,7 +46,7 @@ const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Time for which clients hear of a peer with another founding, after the last greeting with that peer.
 const RIVAL_MEMORY: Duration = Duration::from_secs(4);
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct HistoryFile {
     format: u32,
     /// Hexadecimal; 0 if it is not known.
@@ -57,12 +56,6 @@ struct HistoryFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     founding_entry: Option<u64>,
     cluster_exists: bool,
-    /// Peers that have read log format 3 when they connected last. A new log also counts peers that never have.
-    #[serde(default)]
-    rewrite_readers: Vec<u32>,
-    /// Peers that have supported writers when they connected last.
-    #[serde(default)]
-    writer_peers: Vec<u32>,
     #[serde(default)]
     run: Vec<RunEntry>,
 }
@@ -76,7 +69,7 @@ impl HistoryFile {
 }
 
 /// The newest run of a peer's data directory that has connected.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct RunEntry {
     node: u32,
     store: String,
@@ -167,10 +160,6 @@ fn complete_restored(directory: &Path, founding: FoundingId) -> io::Result<()> {
     durable_file::replace(&path, to_checked_toml(&file)?.as_bytes())
 }
 
-fn members_among(config: &Config, nodes: &[u32]) -> NodeSet {
-    config.members.iter().map(Member::node_id).filter(|node| nodes.contains(&node.0)).collect()
-}
-
 impl SharedFounding {
     /// Reads the file of a data directory, and adds its runs to `records`. `restored` is the checksum of the settings
     /// if the directory was restored from a backup.
@@ -195,8 +184,6 @@ impl SharedFounding {
                 founding: founding.filter(|_| start.is_none()),
                 restored: start.map(|(source, entry)| RestoredStart { source, entry }),
                 exists: file.cluster_exists,
-                rewrite_readers: members_among(config, &file.rewrite_readers),
-                writer_peers: members_among(config, &file.writer_peers),
                 has_takeover: config.data_dir.join(TAKEOVER_FILE).exists(),
             };
             for entry in &file.run {
@@ -207,7 +194,6 @@ impl SharedFounding {
         }
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));
-        state.held_format = config.compatible_with.map_or(0, |release| release.format_max());
         let durable = state.origin().founding;
         // The first entry of a restored log names the founding that the backup is from.
         if let Some(founding) = restored.and_then(|sum| FoundingId::new(mix(config.cluster_id().0 ^ mix(sum.into())))) {
@@ -222,24 +208,19 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, restored, exists, rewrite_readers, writer_peers, has_takeover } =
-            self.lock().state.saved;
+        let SavedFounding { founding, restored, exists, has_takeover } = self.lock().state.saved;
         if let Some(founding) = founding {
             complete_restored(directory, founding)?;
         }
         if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
             durable_file::replace(&directory.join(TAKEOVER_FILE), &[])?;
         }
-        let rewrite_readers = rewrite_readers.iter().map(|node| node.0).collect();
-        let writer_peers = writer_peers.iter().map(|node| node.0).collect();
         let founding = hex(founding.or(restored.map(|start| start.source)).map_or(0, FoundingId::get));
         let mut file = HistoryFile {
             format: if restored.is_some() { RESTORED_FORMAT } else { FORMAT },
             founding,
             founding_entry: restored.map(|start| start.entry.0),
             cluster_exists: exists,
-            rewrite_readers,
-            writer_peers,
             run: Vec::new(),
         };
         for record in &records.0 {
@@ -299,10 +280,6 @@ impl SharedFounding {
         self.lock().recent_rival().map(|(peer, _)| peer)
     }
 
-    pub(crate) fn features(&self) -> PeerFeatures {
-        self.lock().state.features
-    }
-
     /// Begins the wait for the peers again. A lane greets no peer while it creates its log, which may take seconds.
     pub(crate) fn restart_delay(&self) {
         self.lock().started_at = Some(Instant::now());
@@ -358,7 +335,8 @@ mod tests {
         fs::write(config.data_dir.join(RESTORED_FILE), FIXTURE).unwrap();
         let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
         founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
-        assert_eq!(fs::read_to_string(config.data_dir.join(FILE)).unwrap(), FIXTURE);
+        let [given, saved] = [RESTORED_FILE, FILE].map(|name| config.data_dir.join(name));
+        assert_eq!(read_toml::<HistoryFile>(&saved).unwrap(), read_toml(&given).unwrap());
 
         founding.lock().state.adopt(FoundingId::new(0x1234_5678_0000_0007).unwrap());
         founding.save(&config.data_dir, &PeerRecords::default()).unwrap();

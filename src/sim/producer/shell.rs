@@ -45,9 +45,7 @@ impl SubmitterShell {
                     if self.watches {
                         self.submitter.enable_watches(node);
                     }
-                    if !env.plan.lacks_writers(node) {
-                        self.submitter.enable_writers(node);
-                    }
+                    self.submitter.enable_writers(node);
                 }
                 ConnectionEvent::Reset { node } => self.close(env, node),
             }

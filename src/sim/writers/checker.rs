@@ -87,9 +87,6 @@ impl WriterChecker {
             unknown = 0;
             self.check_entry(plan, &content).map_err(|why| format!("entry {index}: {why}"))?;
         }
-        if (0..plan.nodes).any(|node| plan.lacks_writers(node)) && generation > 0 {
-            return Err("a writer has opened beside a member of an earlier release".to_owned());
-        }
         if last + unknown < self.last_acknowledged() {
             return Err(format!("the log ends with record {last}, but {} is acknowledged", self.last_acknowledged()));
         }

@@ -60,12 +60,6 @@ impl Plan {
         });
     }
 
-    /// Whether a node is of a release without writers. Such a node is always a member. It could otherwise miss the
-    /// opening of a writer, and would then get no entries of that shard until its upgrade.
-    pub(super) fn lacks_writers(&self, node: usize) -> bool {
-        self.is_older_release(node) && !self.changes_members && self.misconfigured.is_none()
-    }
-
     /// The shard of the writers.
     pub(super) fn writer_shard(&self) -> Option<ShardId> {
         self.writers.map(|_| ShardId(self.plain_shards()))
@@ -230,7 +224,6 @@ impl SimWriters {
                 }
                 true
             }
-            Err(WriterError::EarlierRelease { node }) if env.plan.lacks_writers(super::net::node_index(node)) => true,
             Err(other) => return Err(format!("a writer fails: {other}")),
         };
         if is_done {

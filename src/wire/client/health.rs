@@ -40,7 +40,7 @@ pub(crate) enum Symptom {
     CommitStalled = 7,
     /// The shard holds a state machine's stored state that is not released.
     HoldsState = 16,
-    /// The shard accepts stored states: it is no stream of an engine, and has no legacy member.
+    /// The shard accepts stored states: it is no stream of an engine.
     AcceptsStates = 17,
     /// The shard is shard 0, and an engine of the cluster has held a lease.
     HasTakeover = 18,
@@ -72,7 +72,7 @@ pub(crate) enum Symptom {
     SaveLacksDescriptors = 32,
     /// The files of the last checkpoint could not be written for another reason.
     SaveCannotWrite = 33,
-    /// The shard is a stream, and an engine is eligible. The report names the eligible and the unknown engines.
+    /// The shard is a stream, and an engine is eligible. The report names the eligible engines.
     FollowsEngine = 34,
     /// The node's engine leads, and has lagged for long.
     EngineCrawls = 35,
@@ -88,7 +88,7 @@ pub(crate) enum Symptom {
     DigestFails = 40,
     /// The node drops the entries of the shard that a checkpoint covers.
     DropsCheckpointed = 41,
-    /// The charter takes no command, because a member runs an earlier release or holds the way back.
+    /// The charter takes no command, because of a hold. Only nodes of release 0.1.3 report it.
     CharterWaits = 42,
     /// The shard's state machine has reached its share of a log that has room for other records.
     MachineFull = 43,
@@ -152,7 +152,7 @@ pub(crate) struct HealthReport {
     pub(crate) gateway: GatewayReport,
     /// Peers to which this node fails to hold its lifelines. They may be down.
     pub(crate) without_lifeline: NodeSet,
-    /// The log format of the earliest release that opens the lane's log, and this shard's records of a gateway.
+    /// The newest log format that the node's data may have. The `status` of release 0.1.3 reads it.
     pub(crate) needed_format: u64,
     pub(crate) node: NodeFacts,
     /// With [`Symptom::Suspended`]: the nodes for whose answer the shard waits.

@@ -23,16 +23,8 @@ pub(crate) struct PeerSurvey {
     pub(crate) members: NodeSet,
     /// Peers that the lane has a link to.
     pub(crate) connected: NodeSet,
-    /// Peers that have connected last with a build that relays messages.
-    pub(crate) relaying: NodeSet,
-    /// Peers that have connected last with release 0.1.3 or later, whose gateways answer requests for an index.
-    pub(crate) answering: NodeSet,
     /// Followers that lack entries which this lane, as leader of any shard, committed a second ago or earlier.
     pub(crate) behind: NodeSet,
-    /// Peers whose `compatible_with` holds version 2 of journals back.
-    pub(crate) holding: NodeSet,
-    /// 1 if no member is known to run a release before 0.1.3, or to hold the way back to one.
-    pub(crate) is_upgraded: u64,
 }
 
 /// First byte of a message that holds a [`GatewayReport`] and stays on its node. No MessagePack begins with it.
@@ -52,8 +44,8 @@ pub(crate) struct GatewayReport {
     pub(crate) retention_ms: u64,
     /// In a partition's shard: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
     pub(crate) topic: [[u8; 32]; 2],
-    /// In the catalog's shard: the newest version of the catalog's records; 0 until the gateway has read them.
-    pub(crate) catalog_version: u64,
+    /// Keeps the later fields of a health report in their places.
+    pub(crate) reserved: u64,
 }
 
 impl GatewayReport {

@@ -17,14 +17,12 @@ use super::Shard;
 use super::stream::last_dropped;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::connections::ConnectedPeers;
 use crate::lane::context::outbox::Outbox;
 use crate::log::Reclaim;
 use crate::raft::Role;
 use crate::types::{Charter, Index, KeepRule, NodeId, NodeSet, Purpose, ShardId, StatedFiles};
 use crate::wire::charter::CharterNote;
 use crate::wire::client::{HealthReport, Symptom};
-use crate::wire::features::Feature;
 
 #[derive(Default)]
 pub(crate) struct CharterCopy {
@@ -61,10 +59,7 @@ impl CharterCopy {
 
     /// Queues this node's note for a peer that is not settled.
     #[cold]
-    pub(super) fn tell(&mut self, outbox: &mut Outbox, peers: &ConnectedPeers, shard: ShardId, [own, to]: [NodeId; 2]) {
-        if !peers.features.with(Feature::Charters).contains(to) {
-            return;
-        }
+    pub(super) fn tell(&mut self, outbox: &mut Outbox, shard: ShardId, [own, to]: [NodeId; 2]) {
         let note = self.note(shard, [own, to]);
         outbox.push_note(to, note);
         self.settled = with(self.settled, to, !note.wants_answer);
@@ -127,9 +122,7 @@ impl Shard {
         let leads = self.raft.role() == Role::Leader;
         if leads || !held.is_declared() {
             let wanted = self.wanted_charter(cx);
-            let may_declare =
-                leads && self.has_heard_majority() && self.members_without(cx, Feature::Charters).is_empty();
-            if !held.is_declared() && may_declare {
+            if !held.is_declared() && leads && self.has_heard_majority() {
                 self.hold_charter(cx, wanted.next_version(self.raft.term()));
             } else if wanted != held {
                 self.amend_charter(cx, wanted);
@@ -148,9 +141,9 @@ impl Shard {
             any_drops: !heard.difference(keeping).intersection(members).is_empty(),
             is_complete: members.iter().all(|node| heard.contains(node) && is_present(node)),
         });
-        // Without a charter, another file must confirm "oldest". A node of an earlier release cannot contradict it.
+        // Without a charter, another file must confirm "oldest".
         let is_alone = heard.len() < 2 && !self.has_heard_majority();
-        wanted.keeps |= !held.is_declared() && is_alone && self.members_without(cx, Feature::Charters).is_empty();
+        wanted.keeps |= !held.is_declared() && is_alone;
         if !wanted.keeps && wanted.purpose == Purpose::Takeover && self.is_saved(cx) {
             wanted.keeps = true;
             wanted.has_saved = true;
@@ -182,7 +175,7 @@ impl Shard {
             Purpose::Open if table.is_some_and(|table| table.floor(self.id).is_some()) => stream,
             Purpose::Open if self.writer.is_open() => Purpose::Writer,
             Purpose::Open if has_state() => Purpose::Machine,
-            // A leader of an earlier release has taken the gateway's records, or has opened the stream.
+            // A release without charters has stored the gateway's records, or has opened the stream.
             Purpose::Open if reserving == heard && heard.len() > 1 && cx.log.shard(self.id).has_records() => {
                 Purpose::of_kafka(self.id, cx.reserved.end)
             }
@@ -216,22 +209,9 @@ impl Shard {
         with(self.raft.members().all(), cx.options.node, true)
     }
 
-    fn members_without<P: Platform>(&self, cx: &Context<P>, feature: Feature) -> NodeSet {
-        let members = self.raft.members().all();
-        let peers = cx.connected_peers.features.without(feature);
-        // A node that joins learns the members only from the base that it is about to accept.
-        if members.is_empty() { peers } else { members.intersection(peers) }
-    }
-
     fn has_heard_majority(&self) -> bool {
         let voters = self.raft.members().voters;
         self.charter.heard.intersection(voters).len() >= voters.majority()
-    }
-
-    /// Returns whether the cluster may still run on a release that knows no charters.
-    pub(in crate::lane) fn may_go_back<P: Platform>(&self, cx: &Context<P>) -> bool {
-        let earlier = [Feature::Charters, Feature::LeavesEarlier].map(|feature| self.members_without(cx, feature));
-        earlier != [NodeSet::default(); 2] || !cx.facts.allows_format(crate::limits::LOG_FORMAT_VERSION)
     }
 
     pub(super) fn report_charter<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
@@ -241,8 +221,7 @@ impl Shard {
         report.note(Symptom::DropsOldest, rule == KeepRule::Oldest);
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && cx.streams.is_some());
         report.note(Symptom::ExpectsCheckpoints, requests::expects_checkpoints(cx));
-        report.note(Symptom::CharterWaits, self.may_go_back(cx));
-        report.note(Symptom::AcceptsStates, self.accepts_states(cx) && !cx.has_legacy_peer());
+        report.note(Symptom::AcceptsStates, self.accepts_states(cx));
         if self.raft.role() == Role::Leader {
             let members = self.members_and_self(cx);
             let other = if held.files_keep { heard.difference(keeping) } else { keeping }.intersection(members);

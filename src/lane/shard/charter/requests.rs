@@ -101,7 +101,6 @@ impl Shard {
             (Ruling::Own, _) => return Err(Outcome::Invalid),
             (Ruling::Takes, ShardUse::State) if !self.accepts_states(cx) => return Err(Outcome::Invalid),
             (Ruling::Takes, _) if self.is_needed_by_engine(cx) => return Err(Outcome::Invalid),
-            (Ruling::Takes, _) if self.may_go_back(cx) => return Ok(()),
             (Ruling::Takes, _) if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
             (Ruling::Takes, _) => Charter { purpose: Purpose::Machine, ..held },
             (Ruling::Left, _) if self.is_reserved_anywhere(cx) => return Err(Outcome::Forbidden),
@@ -128,11 +127,11 @@ impl Shard {
             && (cx.has_bundles() || !cx.log.shard(self.id).has_records())
     }
 
-    /// Returns whether a machine may store its state here, and release its commands. Beside an engine, earlier
-    /// releases cannot follow that, and shard 0 must stay whole for the engine.
+    /// Returns whether a machine may store its state here, and release its commands. Beside an engine, shard 0
+    /// must stay whole for the engine.
     pub(super) fn accepts_states<P: Platform>(&self, cx: &Context<P>) -> bool {
         let is_free = matches!(self.purpose(cx), Purpose::Open | Purpose::Machine);
-        cx.streams.is_none() || is_free && self.id != REGISTRY_SHARD && !self.may_go_back(cx)
+        cx.streams.is_none() || is_free && self.id != REGISTRY_SHARD
     }
 
     /// Returns whether a member's file may reserve the shard for Kafka.
@@ -145,8 +144,8 @@ impl Shard {
         Charter { purpose: Purpose::Open, given_up: self.raft.last().index, ..self.charter.held }
     }
 
-    /// Changes the charter, and answers once an entry after the change has committed. That entry is a release, which
-    /// all releases understand, and for which a full log has room.
+    /// Changes the charter, and answers once an entry after the change has committed. That entry is a release, for
+    /// which a full log has room.
     #[cold]
     pub(in crate::lane) fn change_charter<P: Platform>(
         &mut self,
@@ -172,7 +171,7 @@ impl Shard {
         let next = match change {
             CharterChange::Claim if owner == Purpose::Machine => return Ok(Index::ZERO),
             CharterChange::Claim => return Err(Outcome::Accepted),
-            _ if self.may_go_back(cx) || cx.log.disk().has_dropped_journal() => return Err(Outcome::Invalid),
+            _ if cx.log.disk().has_dropped_journal() => return Err(Outcome::Invalid),
             _ if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
             CharterChange::Keep => Charter { keeps: true, is_pinned: true, ..held },
             // A takeover saves checkpoints only for a log that waits for them.

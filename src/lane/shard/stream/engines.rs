@@ -4,39 +4,27 @@ use core::sync::atomic::Ordering;
 
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::clients::ClientRef;
-use crate::lane::context::engines::HeldLease;
 use crate::lane::shard::Shard;
 use crate::raft::Role;
 use crate::types::{NodeId, NodeSet};
 use crate::watermark::REGISTRY_SHARD;
-use crate::wire::client::{HealthReport, LeaseRequest, Symptom};
-use crate::wire::engine::{AdvertisedAddress, EngineNote, EngineState, EngineSurvey};
-use crate::wire::features::Feature;
+use crate::wire::client::{HealthReport, Symptom};
+use crate::wire::engine::{AdvertisedAddress, EngineState, EngineSurvey};
 
 impl Shard {
-    /// Notes that a client has claimed an epoch. Without a lease it is an engine of an earlier release.
+    /// Notes that an engine has claimed an epoch.
     #[cold]
-    pub(crate) fn note_claim<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef) {
+    pub(crate) fn note_claim<P: Platform>(&self, cx: &mut Context<P>) {
         if self.id == REGISTRY_SHARD {
             // The engine may have waited long for its streams, and says only after the commit that it leads.
             cx.engines.moves.restart_patience(cx.now);
-        }
-        if self.id == REGISTRY_SHARD && cx.engines.lease.is_none() && cx.engines.ended != Some(client) {
-            let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
-            let terms = LeaseRequest { note, ..LeaseRequest::default() };
-            cx.engines.lease = Some(HeldLease { client, terms, renewed_at: None });
-            cx.engines.wake();
         }
     }
 
     /// Handles a change of this shard's leader.
     pub(crate) fn review_engines<P: Platform>(&self, cx: &mut Context<P>) {
-        if self.id == REGISTRY_SHARD {
-            cx.engines.lease.take_if(|lease| lease.renewed_at.is_none());
-            if self.raft.role() == Role::Leader {
-                cx.engines.moves.restart_patience(cx.now);
-            }
+        if self.id == REGISTRY_SHARD && self.raft.role() == Role::Leader {
+            cx.engines.moves.restart_patience(cx.now);
         }
         cx.engines.wake();
     }
@@ -46,7 +34,6 @@ impl Shard {
         let Some(hints) = self.engine_hints(cx).filter(|hints| !hints.eligible().is_empty()) else { return };
         report.note(Symptom::FollowsEngine, true);
         report.engines.eligible = hints.eligible();
-        report.engines.unknown = cx.connected_peers.without(Feature::Surveys);
         report.impaired = hints.impaired();
     }
 
@@ -88,8 +75,7 @@ impl Shard {
     /// Returns the states of all engines. This is shard 0.
     pub(crate) fn survey_engines<P: Platform>(&self, cx: &Context<P>) -> EngineSurvey {
         let members = self.raft.members();
-        let mut survey =
-            EngineSurvey { unknown: cx.connected_peers.without(Feature::Surveys), ..EngineSurvey::default() };
+        let mut survey = EngineSurvey::default();
         let peers = cx.engines.notes.iter().filter(|it| members.all().contains(it.peer)).map(|it| (it.peer, it.note));
         for (node, note) in peers.chain([(cx.options.node, cx.own_note())]) {
             survey.add(node, &note, members.voters.contains(node));

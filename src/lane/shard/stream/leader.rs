@@ -278,7 +278,7 @@ impl Shard {
             Some(id) => {
                 let timestamp = control.encode().0.timestamp;
                 if matches!(control, ControlRecord::Advance(_)) && timestamp.0 == CLAIM_TIMESTAMP {
-                    self.note_claim(cx, client);
+                    self.note_claim(cx);
                 }
                 self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp });
             }

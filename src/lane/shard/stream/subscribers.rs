@@ -126,11 +126,6 @@ impl ShardStream {
     pub(crate) fn has_prompt_subscriber(&self) -> bool {
         self.subscribers.iter().any(|subscriber| !subscriber.is_quiet)
     }
-
-    /// Whether a client for which `counts` holds subscribes to the stream.
-    pub(in crate::lane) fn has_subscriber(&self, counts: impl Fn(ClientRef) -> bool) -> bool {
-        self.subscribers.iter().any(|subscriber| counts(subscriber.client))
-    }
 }
 
 impl Subscriber {
