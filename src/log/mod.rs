@@ -53,6 +53,7 @@
 //! # Turns
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
+mod api;
 mod events;
 mod format;
 mod identity;
@@ -72,6 +73,7 @@ mod write;
 pub(crate) mod tests;
 
 pub use self::events::{LogEvent, NewEntry, NoRoom, RecoveredShard, RepairNote};
+
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -203,7 +205,7 @@ impl<D: Disk> Log<D> {
             in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
-            journal: LogJournal::default(),
+            journal: LogJournal::new(head.identity, head.sequence),
             patched_segment: recovered.shards.patched_segment(),
             shards: recovered.shards,
             needed: NeededBytes::new(&head.lengths()),
@@ -305,7 +307,10 @@ impl<D: Disk> Log<D> {
         match event {
             DiskEvent::Written(proof) if proof.sequence() == INDEX_WRITE => self.indexes.written(),
             DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => return self.repair_written(sink),
-            DiskEvent::Written(proof) if proof.sequence() == JOURNAL_WRITE => self.journal_written(),
+            DiskEvent::Written(proof) if proof.sequence() == JOURNAL_WRITE => {
+                self.journal.note_written();
+                self.write_journal();
+            }
             DiskEvent::Written(proof) => self.in_flight.complete(proof),
             DiskEvent::SegmentCreated(segment) => {
                 self.head.segment_created(segment, &mut self.disk);

@@ -13,10 +13,10 @@ use crate::log::Log;
 use crate::log::events::RecoveredShard;
 use crate::log::format::batch::NUMBERED_LOG;
 use crate::log::open::recovery::recovered_shard;
-use crate::log::shards::Shards;
 use crate::log::shards::chain::{ChainMeans, TermChain};
 use crate::log::shards::lost_runs::LostRun;
 use crate::log::shards::sketch::LogSketch;
+use crate::log::shards::{ShardLog, Shards};
 use crate::log::space::retention::RetentionEvent;
 use crate::log::write::head::Priority;
 use crate::types::{ClusterId, FlushProof, Index, ShardId};
@@ -34,6 +34,11 @@ impl OpenDoubts {
     pub(in crate::log) fn new(shards: &Shards, proof: FlushProof) -> OpenDoubts {
         let unlinked = shards.logs.iter().filter(|log| log.is_unlinked()).count();
         OpenDoubts { unlinked, in_doubt: shards.logs.iter().filter(|log| log.is_in_doubt).count(), proof }
+    }
+
+    /// Returns the state of a shard that holds only what the start has read.
+    pub(in crate::log) fn recovered_shard(&self, log: &ShardLog) -> RecoveredShard {
+        recovered_shard(log, &self.proof)
     }
 
     pub(in crate::log) fn has_unlinked(&self) -> bool {
@@ -93,7 +98,7 @@ impl<D: Disk> Log<D> {
         let find = |sketches: &[&LogSketch]| self.shards.find_chain(position, sketches, means).filter(has_base);
         // The journal comes last, because only peers know whether the lost entries have a copy, and what they held.
         find(peers).or_else(|| {
-            let journal = self.journal_sketch(position).filter(|_| means == ChainMeans::Loose)?;
+            let journal = self.journal.sketch(position).filter(|_| means == ChainMeans::Loose)?;
             find(&[peers, &[&journal]].concat())
         })
     }
@@ -104,7 +109,7 @@ impl<D: Disk> Log<D> {
         let position = self.shards.position_of(shard);
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
         let own = self.shards.logs[position].sketch();
-        let journal = self.journal_sketch(position).unwrap_or_default();
+        let journal = self.journal.sketch(position).unwrap_or_default();
         let peers = &[peers, &[&journal]].concat();
         self.shards.logs[position].guesses = chain.guesses(&[peers.as_slice(), &[&own]].concat());
         self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
@@ -116,7 +121,7 @@ impl<D: Disk> Log<D> {
         self.shards.is_restarted = false;
         self.indexes.note_restarted(self.head.sequence);
         if has_new_base {
-            self.journal_jump(position);
+            self.journal.note_jump(position, &self.shards.logs[position]);
             let log = &self.shards.logs[position];
             let state = log.base_state().to_vec();
             self.append_base(position, &state, if log.last == log.before { Priority::High } else { Priority::Copy });
@@ -124,12 +129,7 @@ impl<D: Disk> Log<D> {
         self.note_lost_entries(position);
         self.update_state_room(position);
         self.needed.count_soon();
-        self.recovered_shard(position)
-    }
-
-    /// Returns the state of a shard that holds only what the start has read.
-    pub(in crate::log) fn recovered_shard(&self, position: usize) -> RecoveredShard {
-        recovered_shard(&self.shards.logs[position], &self.doubts.proof)
+        self.doubts.recovered_shard(&self.shards.logs[position])
     }
 
     /// Keeps the shard's guessed entries as long as they may name the members in force. Returns the last guessed entry,
@@ -142,7 +142,7 @@ impl<D: Disk> Log<D> {
         self.update_retention(position, RetentionEvent::Guessed(first));
         self.needed.count_soon();
         if !self.is_journaled(shard) {
-            self.cover_shard(position);
+            self.journal.cover(position, &self.shards.logs[position]);
         }
         last.unwrap_or_default()
     }
@@ -167,7 +167,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn end_doubt(&mut self, shard: ShardId) {
         let position = self.shards.position_of(shard);
         self.doubts.in_doubt -= usize::from(core::mem::take(&mut self.shards.logs[position].is_in_doubt));
-        self.cover_shard(position);
+        self.journal.cover(position, &self.shards.logs[position]);
         self.append_vote_again(position, Priority::High);
     }
 

@@ -129,7 +129,7 @@ impl<D: Disk> Log<D> {
         };
         record::encode_header(header, self.batch_bytes_mut(place, span_bytes));
         let shard = self.shards.position_of(entry.shard);
-        self.journal_entry(shard, entry.id);
+        self.journal.note_entry(shard, &self.shards.logs[shard], entry.id);
         self.shards.append(shard, entry.id, place, span_bytes as u32);
         self.note_appended(shard, &header);
         match entry.kind {
@@ -178,7 +178,7 @@ impl<D: Disk> Log<D> {
             let span_bytes = record::span_bytes(header.len_bytes as usize);
             assert!(at + span_bytes <= records.len(), "the records are whole");
             let place = begin.plus(at);
-            self.journal_entry(position, header.id());
+            self.journal.note_entry(position, &self.shards.logs[position], header.id());
             self.shards.append(position, header.id(), place, span_bytes as u32);
             self.note_appended(position, &header);
             match header.kind() {
@@ -215,7 +215,7 @@ impl<D: Disk> Log<D> {
         }
         self.shards.logs[position].restart_after(before);
         self.shards.logs[position].members.set_beginning(before.index, content.members);
-        self.journal_jump(position);
+        self.journal.note_jump(position, &self.shards.logs[position]);
         self.update_state_room(position);
         self.append_base(position, content.state, Priority::High);
         if self.open_batch.is_some() {
@@ -239,7 +239,7 @@ impl<D: Disk> Log<D> {
         let mut payload = [0; MEMBERS_BYTES];
         payload.copy_from_slice(record::payload_mut(record, MEMBERS_BYTES));
         self.shards.logs[position].members.push(index, &payload);
-        self.journal_members(position);
+        self.journal.note_members(position, &self.shards.logs[position]);
     }
 
     /// Appends the shard's base: a new one with high priority, or a copy. A copy also voids truncated entries.
@@ -279,7 +279,7 @@ impl<D: Disk> Log<D> {
 
     /// Encodes a shard's vote, and the index up to which its log is committed.
     fn encode_vote(&mut self, position: usize, place: LogPosition) {
-        self.journal_vote(position);
+        self.journal.note_vote(position, &self.shards.logs[position]);
         let log = &mut self.shards.logs[position];
         (log.vote_segment, log.noted_commit) = (place.segment, log.committed);
         let header = log.vote_record();
@@ -485,6 +485,7 @@ impl<D: Disk> Log<D> {
         head.next = head.after(open.place, open.len_bytes);
         head.writes += 1;
         head.written_bytes += span_bytes as u64;
+        self.journal.note_sealed(open.sequence);
         self.indexes.add_batch(&header);
         self.in_flight.push(open.sequence, span_bytes, open.shards);
         self.window.on_write(open.sequence);
