@@ -75,13 +75,13 @@ impl<P: Platform> Lane<P> {
 
     /// Returns the sequence up to which the log is durable.
     pub(crate) fn durable_write(&self) -> u64 {
-        self.context.log.durable_write()
+        self.context.log.writer().durable_write()
     }
 
     /// Returns the mark of the log, which must be proven.
     #[cfg(any(feature = "node", feature = "sim"))]
     pub(crate) fn closing_mark(&self) -> crate::log::ClosingMark {
-        self.context.log.closing_mark()
+        self.context.log.writer().closing_mark()
     }
 
     /// Returns whether this node is the only voter of some shard.
@@ -94,7 +94,7 @@ impl<P: Platform> Lane<P> {
     /// Returns the segments that the log has.
     #[cfg(feature = "node")]
     pub(crate) fn segments(&self) -> core::ops::Range<u64> {
-        self.context.log.segments()
+        self.context.log.writer().segments()
     }
 
     /// Notes whether a file of the log is missing or has the wrong length.

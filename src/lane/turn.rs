@@ -142,7 +142,7 @@ impl<P: Platform> Lane<P> {
     pub fn serve_engine(&mut self, table: Arc<WatermarkTable>) {
         let Lane { shards, context: cx, .. } = self;
         if table.has_bundles() && shards.first().is_some_and(|shard| shard.id == crate::watermark::REGISTRY_SHARD) {
-            cx.log.expect_bundles();
+            cx.log.writer_mut().expect_bundles();
         }
         cx.streams = Some(LaneStreams::new(table, shards.len()).into());
         cx.log.expect_engine();
@@ -169,7 +169,7 @@ impl<P: Platform> Lane<P> {
 
     /// Overwrites the log's segments up to this one, which is damaged, as soon as no entry in them is needed.
     pub fn overwrite_damaged(&mut self, segment: SegmentId) {
-        self.context.log.overwrite_damaged(segment);
+        self.context.log.writer_mut().overwrite_damaged(segment);
     }
 
     /// Starts to stop the lane. The lane serves on until the other voters have a quorum without this node, for two
@@ -226,7 +226,7 @@ impl<P: Platform> Lane<P> {
         if let Some(stall) = self.stalls.begin_turn(now, self.context.options.heartbeat) {
             self.extend_deadlines(stall);
         }
-        self.context.log.set_time(now);
+        self.context.log.writer_mut().set_time(now);
         self.parker.poll_throttled(now);
     }
 
@@ -331,8 +331,8 @@ impl<P: Platform> Lane<P> {
         self.context.engines.send(&mut self.link);
         self.link.flush();
         let cx = &mut self.context;
-        if core::mem::replace(&mut self.last_write, cx.log.last_write()) != self.last_write {
-            cx.log.warm_next_batch();
+        if core::mem::replace(&mut self.last_write, cx.log.writer().last_write()) != self.last_write {
+            cx.log.writer_mut().warm_next_batch();
             self.health.on_write(&mut self.shards, &cx.log);
         }
         cx.active.take_members(&mut self.served_readers);
@@ -371,7 +371,7 @@ impl<P: Platform> Lane<P> {
     /// Whether a durable batch proves that all entries and votes in the log were durable. The next start then takes no
     /// damage for a torn write. A drain ends without that only if the disk is too slow or has no room.
     pub fn is_log_proven(&self) -> bool {
-        self.context.log.is_proven()
+        self.context.log.writer().is_proven()
     }
 
     /// Gives every peer more time to respond, because this lane itself did not run.

@@ -10,7 +10,7 @@ use crate::log::shards::ShardLog;
 impl<D: Disk> Log<D> {
     /// Describes the first condition that does not hold.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
-        let head = &self.head;
+        let head = self.writer.head();
         if head.first > head.needed.into() || head.needed > head.next.segment || u64::from(head.next.segment) > head.end
         {
             return Err(format!("the segments are out of order: {}", self.describe_space()));
@@ -28,11 +28,6 @@ impl<D: Disk> Log<D> {
             }
         }
         Ok(())
-    }
-
-    /// Makes the log write its indexes as release 6ba5879 does.
-    pub(crate) fn write_earlier_indexes(&mut self) {
-        self.indexes.writes_earlier = true;
     }
 }
 

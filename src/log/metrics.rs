@@ -54,8 +54,8 @@ impl<D: Disk> Log<D> {
         let pinned_by = self.pinned_by().map(|oldest| blamed.map_or(oldest, |log| log.shard));
         LogUsage {
             used_bytes,
-            capacity_bytes: self.head.total_bytes(),
-            limit_bytes: self.head.limit_bytes(),
+            capacity_bytes: self.writer.head().total_bytes(),
+            limit_bytes: self.writer.head().limit_bytes(),
             pinned_by,
         }
     }
@@ -63,21 +63,21 @@ impl<D: Disk> Log<D> {
     /// Returns [`LogUsage::used_bytes`].
     fn used_bytes(&self) -> u64 {
         let held_bytes = self.held_bytes();
-        (held_bytes + self.needed.states_bytes).min(self.head.total_bytes().max(held_bytes))
+        (held_bytes + self.needed.states_bytes).min(self.writer.head().total_bytes().max(held_bytes))
     }
 
     /// Returns the length that rewrites do not free.
     pub(super) fn held_bytes(&self) -> u64 {
         if !self.can_rewrite() || self.is_filled() {
-            return self.head.used_bytes();
+            return self.writer.head().used_bytes();
         }
-        let needed_bytes = self.needed.at_most(&self.head.lengths());
-        self.head.used_bytes().min(needed_bytes + needed_bytes / (GARBAGE_DIVISOR - 1))
+        let needed_bytes = self.needed.at_most(&self.writer.head().lengths());
+        self.writer.head().used_bytes().min(needed_bytes + needed_bytes / (GARBAGE_DIVISOR - 1))
     }
 
     /// Returns whether the search for the oldest needed segment has ended. [`Log::usage`] is too high until then.
     pub(crate) fn is_usage_known(&self) -> bool {
-        self.pinned_by().is_some() || self.head.needed >= self.head.next.segment
+        self.pinned_by().is_some() || self.writer.head().needed >= self.writer.head().next.segment
     }
 
     /// Returns the shard's part of [`LogUsage::used_bytes`]. The shard that is best released answers for all of it.
@@ -96,14 +96,14 @@ impl<D: Disk> Log<D> {
     /// entries block the rewrite of the oldest segment, the release also ends that.
     fn blames_by_need(&self) -> bool {
         let blamed = self.shards.logs.get(self.needed.blamed);
-        let holds_oldest = || blamed.is_some_and(|log| log.oldest_needed_segment() == Some(self.head.needed));
+        let holds_oldest = || blamed.is_some_and(|log| log.oldest_needed_segment() == Some(self.writer.head().needed));
         self.can_rewrite() || self.rewrites.is_allowed && holds_oldest()
     }
 
     /// Returns the distance in bytes from the oldest segment that this shard needs to the next write.
     fn age_bytes(&self, shard: ShardId) -> u64 {
         let oldest = self.shards.logs[self.shards.position_of(shard)].oldest_needed_segment();
-        self.head.bytes_from(oldest.unwrap_or(self.head.next.segment))
+        self.writer.head().bytes_from(oldest.unwrap_or(self.writer.head().next.segment))
     }
 
     /// Returns the distance from the oldest segment that a shard needs to the next write, in thousandths of the
@@ -116,12 +116,12 @@ impl<D: Disk> Log<D> {
                 let others = self.shards.logs.iter().filter(|log| !log.retention.needs_release());
                 others.map(|log| self.age_bytes(log.shard)).max().unwrap_or(0)
             }
-            None => self.head.used_bytes(),
+            None => self.writer.head().used_bytes(),
         })
     }
 
     fn permille(&self, bytes: u64) -> u16 {
-        (bytes / (self.head.total_bytes() / 1000).max(1)).min(1000) as u16
+        (bytes / (self.writer.head().total_bytes() / 1000).max(1)).min(1000) as u16
     }
 
     /// Returns [`Log::pinned_bytes`] in thousandths of the capacity.
@@ -132,41 +132,31 @@ impl<D: Disk> Log<D> {
     /// Returns whether a segment is damaged.
     pub fn is_damaged(&self) -> bool {
         let has_lost_entries = self.shard_damage().next().is_some();
-        self.head.is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
+        self.writer.head().is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
     }
 
     /// Returns the newest format of the earliest release that opens this log. Holes and patches need release 0.1.2,
     /// until their segments are reused.
     pub(crate) fn needed_format(&self) -> u8 {
-        let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.head.first);
+        let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.writer.head().first);
         let of_repairs = if is_patched || self.repairs.has_holes() { batch::NUMBERED_LOG } else { 0 };
-        self.written_format().max(of_repairs)
-    }
-
-    /// Like [`Log::needed_format`], without the holes and patches.
-    pub(crate) fn written_format(&self) -> u8 {
-        self.head.version.max(batch::CIRCULAR_LOG)
-    }
-
-    /// Returns whether the filesystem has no space for the next segment.
-    pub(crate) fn lacks_space(&self) -> bool {
-        self.head.no_space.is_some()
+        self.writer.written_format().max(of_repairs)
     }
 
     /// Returns the log's metrics. Visits every chunk of the pool, so it is too slow for every turn.
     pub fn metrics(&self) -> LogMetrics {
-        let head = &self.head;
+        let head = self.writer.head();
         LogMetrics {
             writes: head.writes,
             written_bytes: head.written_bytes,
             rewritten_bytes: self.rewrites.total_bytes,
-            writes_in_flight: self.in_flight.len(),
+            writes_in_flight: self.writer.writes_in_flight(),
             segments: head.segments(),
             usage: self.usage(),
-            no_space: self.lacks_space(),
+            no_space: self.writer.lacks_space(),
             is_damaged: self.is_damaged(),
-            chunks: self.pool.chunk_count(),
-            chunks_free: self.pool.available(),
+            chunks: self.writer.pool().chunk_count(),
+            chunks_free: self.writer.pool().available(),
         }
     }
 }
@@ -175,7 +165,7 @@ impl<D: Disk> Log<D> {
 impl<D: Disk> Log<D> {
     /// Describes the segments and the room that is left, for the report of a failed run of the simulator.
     pub(crate) fn describe_space(&self) -> alloc::string::String {
-        let head = &self.head;
+        let head = self.writer.head();
         alloc::format!(
             "segments {}..{}, needed from {} for shard {:?}, next write at {:?}; room for a record {:?}, a release \
              {:?}, a vote {:?}; rewrites allowed {}, possible {}, active {}, keep {} bytes; damage {:?}",
@@ -185,8 +175,8 @@ impl<D: Disk> Log<D> {
             self.pinned_by().map(|shard| shard.0),
             (head.next.segment, head.next.offset),
             self.room_for(0),
-            self.room_for_release(),
-            self.room_for_vote(),
+            self.writer.room_for_release(),
+            self.writer.room_for_vote(),
             self.rewrites.is_allowed,
             self.can_rewrite(),
             self.rewrites.is_active,

@@ -54,6 +54,7 @@
 //! [`Log::poll`] begins a turn. Entries that [`Log::span`] reports as ready stay in memory until the next turn.
 
 mod api;
+mod closing_mark;
 mod events;
 mod format;
 mod identity;
@@ -74,17 +75,17 @@ pub(crate) mod tests;
 
 pub use self::events::{LogEvent, NewEntry, NoRoom, RecoveredShard, RepairNote};
 
+use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+pub(crate) use self::closing_mark::ClosingMark;
 use self::format::batch;
 pub(crate) use self::format::bundle;
-use self::format::index::{INDEX_WRITE, IndexQueue};
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
-use self::journal::LogJournal;
 pub use self::metrics::{LogMetrics, LogUsage};
 pub use self::open::error::OpenError;
 pub use self::open::gap::Gap;
@@ -94,7 +95,6 @@ pub(crate) use self::open::salvage;
 pub use self::open::verify;
 pub use self::options::LogOptions;
 use self::read::cache::ReadCache;
-use self::read::recent_batches::RecentBatches;
 pub(crate) use self::repair::OVERDUE_TICKS;
 pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
@@ -109,21 +109,17 @@ use self::shards::{ShardLog, Shards};
 use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
-use self::write::append::OpenBatch;
 pub use self::write::append::{ChecksumMismatch, ReservedEntry};
-use self::write::head::WriteHead;
-use self::write::in_flight::InFlightWrites;
-pub(crate) use self::write::proof::ClosingMark;
+use self::write::batch_writer::BatchWriter;
 use self::write::reclaim::ReclaimProgress;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::write::restore;
 use self::write::rewrite::Rewrites;
 #[cfg(feature = "node")]
 pub(crate) use self::write::room::record_bytes_max;
-use self::write::window::WriteWindow;
-use crate::io::pool::{BufferPool, Chunk};
-use crate::io::{Disk, DiskError, DiskEvent, DiskWrite, Full, JOURNAL_WRITE};
-use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
+use crate::io::pool::BufferPool;
+use crate::io::{Disk, DiskEvent};
+use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::types::{EntryId, Index, KeepRule, ShardId};
 
 /// Minimum number of chunks in a log's pool: one for new batches, two for recent ones, one for reads.
@@ -133,43 +129,18 @@ pub const POOL_CHUNKS_MIN: usize = 4;
 #[derive(Debug)]
 pub struct Log<D> {
     disk: D,
-    pool: BufferPool,
     shards: Shards,
-    head: WriteHead,
+    writer: BatchWriter,
     /// The newest segment with a patch.
     patched_segment: Option<u32>,
-    /// Batch that is being filled, at the beginning of `chunk`'s spare room.
-    open_batch: Option<OpenBatch>,
-    /// Whether a submit waits because too many writes are in flight.
-    is_submit_delayed: bool,
-    window: WriteWindow,
-    chunk: Option<Chunk>,
-    /// Next chunk to fill. It is acquired early, so that no append depends on an eviction in the middle of a turn.
-    spare_chunk: Option<Chunk>,
-    in_flight: InFlightWrites,
-    /// Writes that the disk rejected, to be retried in order.
-    retry_queue: alloc::collections::VecDeque<DiskWrite>,
-    recent: RecentBatches,
     read_cache: ReadCache,
     reclaim: ReclaimProgress,
     needed: NeededBytes,
     rewrites: Rewrites,
-    indexes: IndexQueue,
     repairs: Repairs,
     doubts: OpenDoubts,
-    journal: LogJournal,
-    events: alloc::collections::VecDeque<DiskEvent>,
-    health: Health,
+    events: VecDeque<DiskEvent>,
     torn: Option<String>,
-}
-
-#[derive(Debug)]
-enum Health {
-    Good,
-    /// Failed, and not reported yet.
-    Failed(DiskError),
-    /// Failed and reported. Nothing uses the disk any more.
-    Reported,
 }
 
 impl<D: Disk> Log<D> {
@@ -196,36 +167,25 @@ impl<D: Disk> Log<D> {
         assert!(size <= SEGMENT_BYTES_MAX && size.is_multiple_of(BLOCK_BYTES_MAX as u64), "segment of {size} bytes");
         assert!(pool.available() >= POOL_CHUNKS_MIN, "a log needs {POOL_CHUNKS_MIN} free chunks");
 
-        let recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers, closed)?;
+        let mut recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers, closed)?;
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
         let recovered_shards = recovered.shards.logs.iter().map(|log| recovery::recovered_shard(log, &proof)).collect();
 
-        let head = WriteHead::new(&disk, &options, &recovered, &disk.segments().map_err(OpenError::Disk)?);
+        let read_cache = ReadCache::new((pool.chunk_count() / 4).max(1));
+        let writer = BatchWriter::new(&disk, pool, &options, &mut recovered).map_err(OpenError::Disk)?;
         let mut log = Log {
-            in_flight: InFlightWrites::new(recovered.shards.logs.len()),
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
-            journal: LogJournal::new(head.identity, head.sequence),
             patched_segment: recovered.shards.patched_segment(),
             shards: recovered.shards,
-            needed: NeededBytes::new(&head.lengths()),
+            needed: NeededBytes::new(&writer.head().lengths()),
             rewrites: Rewrites::default(),
-            head,
-            open_batch: None,
-            is_submit_delayed: false,
-            window: WriteWindow::new(),
-            chunk: None,
-            spare_chunk: pool.acquire(),
-            retry_queue: alloc::collections::VecDeque::new(),
-            recent: RecentBatches::default(),
-            read_cache: ReadCache::new((pool.chunk_count() / 4).max(1)),
+            writer,
+            read_cache,
             reclaim: ReclaimProgress::default(),
-            indexes: recovered.indexes,
-            events: alloc::collections::VecDeque::new(),
-            health: Health::Good,
+            events: VecDeque::new(),
             torn: recovered.torn,
             disk,
-            pool,
         };
         log.await_first_segment()?;
         let rule = if options.reclaim == Reclaim::Oldest { KeepRule::Oldest } else { KeepRule::Checkpointed };
@@ -240,9 +200,8 @@ impl<D: Disk> Log<D> {
     }
 
     fn await_first_segment(&mut self) -> Result<(), OpenError> {
-        self.check_segment_numbers().map_err(OpenError::Disk)?;
-        self.head.create_segments(&mut self.disk);
-        while !self.head.has_segment() {
+        self.writer.create_segments(&mut self.disk);
+        while !self.writer.head().has_segment() {
             let mut failed = None;
             self.poll(&mut |event| {
                 // A log cannot start without its first segment, so a lack of space is an error here.
@@ -262,26 +221,30 @@ impl<D: Disk> Log<D> {
     /// turn: entries that [`Log::span`] reported as ready before may leave memory.
     #[inline]
     pub fn poll(&mut self, sink: &mut impl FnMut(LogEvent)) -> usize {
-        if matches!(self.health, Health::Reported) {
+        if self.writer.has_ended() {
             return 0;
         }
         let mut fetched = self.read_cache.begin_turn();
-        let had_space = self.head.no_space.is_none();
+        let had_space = self.writer.head().no_space.is_none();
         let found = self.disk.poll(&mut |event| self.events.push_back(event));
         while let Some(event) = self.events.pop_front() {
-            if matches!(self.health, Health::Good) {
+            if !self.writer.has_failed() {
                 fetched |= self.handle_event(event, sink);
             }
         }
-        if let Some(durable) = self.in_flight.pop_durable(&self.shards.logs, sink) {
-            self.head.durable = durable;
-            self.window.on_durable(durable);
+        if self.writer.report_durable(&self.shards.logs, sink) {
             self.adopt_durable_copies();
         }
-        if matches!(self.health, Health::Good) {
-            self.resume_writes();
-            self.reclaim_chunks();
-            self.write_index();
+        if !self.writer.has_failed() {
+            self.writer.resume_writes(&mut self.disk, &self.shards);
+            self.writer.reclaim_chunks(&mut self.shards, || self.read_cache.evict());
+            // An index would hide a doubt from the next start.
+            if self.writer.is_index_due()
+                && !self.doubts.has_any()
+                && let Some(chunk) = self.read_cache.acquire(self.writer.pool())
+            {
+                self.writer.write_index(&mut self.disk, &self.shards, chunk);
+            }
             if self.has_repairs() {
                 fetched |= self.continue_repairs(sink);
             }
@@ -289,14 +252,12 @@ impl<D: Disk> Log<D> {
         if fetched {
             sink(LogEvent::Fetched);
         }
-        match &self.head.no_space {
+        match &self.writer.head().no_space {
             Some(error) if had_space => sink(LogEvent::NoSpace(error.clone())),
             None if !had_space => sink(LogEvent::SpaceFreed),
             _ => {}
         }
-        if matches!(self.health, Health::Failed(_))
-            && let Health::Failed(error) = core::mem::replace(&mut self.health, Health::Reported)
-        {
+        if let Some(error) = self.writer.take_failure() {
             sink(LogEvent::Failed(error));
         }
         found
@@ -305,18 +266,11 @@ impl<D: Disk> Log<D> {
     /// Processes one event. Returns whether a read has ended.
     fn handle_event(&mut self, event: DiskEvent, sink: &mut impl FnMut(LogEvent)) -> bool {
         match event {
-            DiskEvent::Written(proof) if proof.sequence() == INDEX_WRITE => self.indexes.written(),
             DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => return self.repair_written(sink),
-            DiskEvent::Written(proof) if proof.sequence() == JOURNAL_WRITE => {
-                self.journal.note_written();
-                self.write_journal();
-            }
-            DiskEvent::Written(proof) => self.in_flight.complete(proof),
-            DiskEvent::SegmentCreated(segment) => {
-                self.head.segment_created(segment, &mut self.disk);
-                self.check_segment_numbers().unwrap_or_else(|error| self.fail(error));
-            }
-            DiskEvent::Failed(error) => self.fail(error),
+            DiskEvent::Written(proof) => self.writer.note_written(&mut self.disk, &self.shards, proof),
+            DiskEvent::SegmentCreated(segment) => self.writer.note_segment_created(&mut self.disk, segment),
+            DiskEvent::SegmentDelayed { segment, error } => self.writer.note_segment_delayed(segment, error),
+            DiskEvent::Failed(error) => self.writer.fail(error),
             DiskEvent::Read { token: REPAIR_READ, chunk } => return self.finish_repair_read(chunk, sink),
             DiskEvent::Read { token, mut chunk } => {
                 let bytes = chunk.freeze(self.read_cache.len_bytes(token));
@@ -324,54 +278,23 @@ impl<D: Disk> Log<D> {
                     return true;
                 }
                 self.finish_reread(token, &bytes);
-                for (place, error) in self.read_cache.complete(token, bytes, &self.head.identity, &mut self.shards) {
+                for (place, error) in
+                    self.read_cache.complete(token, bytes, &self.writer.head().identity, &mut self.shards)
+                {
                     if place.is_none_or(|place| self.repairs.add_from_read(place)) {
                         sink(LogEvent::Damaged(error));
                     }
                 }
                 return true;
             }
-            DiskEvent::SegmentDelayed { segment, error } => self.head.segment_delayed(segment, error),
         }
         false
-    }
-
-    #[inline]
-    fn resume_writes(&mut self) {
-        let may_start =
-            |write: &mut DiskWrite| !self.repairs.is_clearing() && !self.journal.holds_back(write.sequence.0);
-        while let Some(write) = self.retry_queue.pop_front_if(may_start) {
-            if let Err(Full(write)) = self.disk.write(write) {
-                self.retry_queue.push_front(write);
-                return;
-            }
-        }
-        if self.is_submit_delayed {
-            self.submit();
-        }
-    }
-
-    /// Evicts the oldest chunks, so that the next turn finds one for new batches and one for reads.
-    #[inline]
-    fn reclaim_chunks(&mut self) {
-        let tail_max = (self.pool.chunk_count() / 2).max(2);
-        while self.recent.chunks() > tail_max && self.evict_chunk() {}
-        while self.spare_chunk.is_none() {
-            self.spare_chunk = self.pool.acquire();
-            if self.spare_chunk.is_none() && !self.evict_chunk() && !self.read_cache.evict() {
-                return;
-            }
-        }
-    }
-
-    fn evict_chunk(&mut self) -> bool {
-        self.recent.evict_chunk(self.head.durable, &mut self.shards)
     }
 
     /// Evicts all durable entries from memory, so that later reads go to the disk. Entries that [`Log::span`] reported
     /// as ready in this turn leave memory, too. For the simulator and tests.
     pub fn evict_durable(&mut self) {
-        self.recent.evict_durable(self.head.durable, &mut self.shards);
+        self.writer.evict_durable(&mut self.shards);
         self.read_cache.clear();
     }
 
@@ -397,46 +320,37 @@ impl<D: Disk> Log<D> {
         self.shard(shard).last
     }
 
-    /// Returns the sequence of the oldest write that is not durable yet.
-    pub fn oldest_write(&self) -> Option<u64> {
-        self.in_flight.oldest()
-    }
-
-    /// Returns the sequence of the write that has the last appended record.
-    pub(crate) fn newest_write(&self) -> u64 {
-        self.open_batch.as_ref().map_or(self.head.sequence, |open| open.sequence)
-    }
-
-    /// Returns whether the write with this sequence is durable.
-    pub(crate) fn is_written(&self, sequence: u64) -> bool {
-        sequence <= self.head.durable
-    }
-
-    /// Returns the length of the oldest write in flight, and of the later writes that the disk has finished before it.
-    pub(crate) fn oldest_work_bytes(&self) -> usize {
-        self.in_flight.oldest_work_bytes()
-    }
-
-    /// Returns the length of all writes that are not durable yet.
-    pub(crate) fn in_flight_bytes(&self) -> usize {
-        self.in_flight.len_bytes()
-    }
-
     /// Returns the token of the oldest read in flight.
     pub fn oldest_read(&self) -> Option<u64> {
         self.read_cache.oldest()
     }
 
-    /// Returns whether the log has reached its limit of writes in flight. A log that writes one batch at a time counts
-    /// the writes that it has joined, if other nodes have committed entries that it has not begun to write.
+    /// Returns whether the log has reached its limit of writes in flight.
     pub fn is_saturated(&self) -> bool {
-        let is_behind = self.window.backlog() >= WRITES_IN_FLIGHT_MAX && self.holds_back_committed();
-        self.in_flight.len() >= WRITES_IN_FLIGHT_MAX || is_behind
+        self.writer.is_saturated(&self.shards)
     }
 
     /// Returns whether everything that was appended is durable.
     pub fn is_flushed(&self) -> bool {
-        self.open_batch.is_none() && self.in_flight.len() == 0
+        self.writer.is_flushed()
+    }
+
+    /// Returns whether any shard of the log may have a writer. A cluster with bundles has no writers.
+    #[inline]
+    pub(crate) fn has_writers(&self) -> bool {
+        self.writer.head().version >= batch::NUMBERED_LOG && !self.writer.head().has_bundles
+    }
+
+    /// Returns the owner of the batches, to read the progress of their writes and the room for short records.
+    #[inline]
+    pub(crate) fn writer(&self) -> &BatchWriter {
+        &self.writer
+    }
+
+    /// Returns the owner of the batches, for the changes that concern no other owner.
+    #[inline]
+    pub(crate) fn writer_mut(&mut self) -> &mut BatchWriter {
+        &mut self.writer
     }
 
     /// Returns the disk.
@@ -447,32 +361,5 @@ impl<D: Disk> Log<D> {
     /// Returns the disk, to poll it by other means or to read its metrics. Only the log may write to it.
     pub fn disk_mut(&mut self) -> &mut D {
         &mut self.disk
-    }
-
-    /// Ends the log: nothing more is written, and nothing more becomes durable.
-    fn fail(&mut self, error: DiskError) {
-        if matches!(self.health, Health::Good) {
-            self.health = Health::Failed(error);
-        }
-    }
-
-    /// Fails the log because it has no room for a vote or a no-op, which cannot be rejected.
-    fn fail_no_room(&mut self, no_room: NoRoom, what: &str) {
-        let (cause, no_space) = match no_room {
-            NoRoom::Full if self.head.no_space.is_some() => {
-                ("the filesystem has no space for another segment, and the room reserved for votes is full", true)
-            }
-            NoRoom::Full => {
-                ("every segment that the log may have is full, and so is the room reserved for votes", true)
-            }
-            NoRoom::Busy => ("writes in flight hold all memory, and the disk finishes none of them", false),
-        };
-        let location = alloc::format!("segment {}", self.head.next.segment);
-        self.fail(DiskError {
-            operation: alloc::format!("append {what}"),
-            location,
-            cause: String::from(cause),
-            no_space,
-        });
     }
 }

@@ -84,6 +84,6 @@ impl Simulator {
     }
 
     fn durable_write(&self, node: usize) -> Option<u64> {
-        Some(self.lanes[node].as_ref()?.log().durable_write())
+        Some(self.lanes[node].as_ref()?.log().writer().durable_write())
     }
 }

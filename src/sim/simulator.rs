@@ -347,14 +347,14 @@ impl Simulator {
         self.env.borrow_mut().nodes[node].disk.set_opening(false);
         match opened {
             Ok(mut opened) => {
-                self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.durable_write());
+                self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.writer().durable_write());
                 self.open_journal(node, &mut opened.0, &mut opened.1);
                 if let Some(term) = opened.0.doubtful_term() {
                     let starts = &mut self.env.borrow_mut().nodes[node].doubtful_starts;
                     *starts = starts.next(term);
                 }
                 if node == 0 && self.plan.stores.as_ref().is_some_and(|stores| stores.has_earlier_indexes) {
-                    opened.0.write_earlier_indexes();
+                    opened.0.writer_mut().write_earlier_indexes();
                 }
                 self.start_lane(node, generation, opened);
             }

@@ -252,7 +252,7 @@ impl<D: Disk> Entries for ShardEntries<'_, D> {
         if self.outbox.window(follower).is_some_and(|window| window.is_waiting(user)) {
             return Span::Fetching;
         }
-        let bytes_max = bytes_max.min(self.log.append_bytes_max());
+        let bytes_max = bytes_max.min(self.log.writer().append_bytes_max());
         let span = match end {
             Some(end) => self.log.span_before(self.shard, from, bytes_max, end),
             None => self.span(from, bytes_max),

@@ -22,11 +22,11 @@ impl IdleWatch {
     /// Writes a proof if a look is due, and nothing was written since the previous look. Returns when the next is due.
     pub(crate) fn look<D: Disk>(&mut self, now: Time, log: &mut Log<D>) -> Time {
         if now >= self.next_at {
-            if log.last_write() == self.last_write {
+            if log.writer().last_write() == self.last_write {
                 // Without room, the next look tries again.
                 let _ = log.write_proof();
             }
-            self.last_write = log.last_write();
+            self.last_write = log.writer().last_write();
             self.next_at = now.plus(LOOK_INTERVAL);
         }
         self.next_at

@@ -108,7 +108,7 @@ impl HealthCheck {
         let is_late = was_idle && now.since(self.next_at) >= heartbeat;
         (self.checked_at, self.next_at) = (now, now.plus(heartbeat));
 
-        let oldest = log.oldest_write();
+        let oldest = log.writer().oldest_write();
         let is_same = oldest.is_some() && oldest == self.oldest_write;
         self.write_stall = if is_same { self.write_stall + passed } else { Duration::ZERO };
         self.behind_time =
@@ -121,8 +121,8 @@ impl HealthCheck {
         self.read_stall = if is_same { self.read_stall + passed } else { Duration::ZERO };
         self.oldest_read = read;
         let time_for = |len_bytes: usize| TIME_PER_KIB * (len_bytes >> 10) as u32;
-        let stall_max = options.election_timeout + time_for(log.oldest_work_bytes());
-        let slow_max = SLOW_TIMEOUTS * options.election_timeout + time_for(log.in_flight_bytes());
+        let stall_max = options.election_timeout + time_for(log.writer().oldest_work_bytes());
+        let slow_max = SLOW_TIMEOUTS * options.election_timeout + time_for(log.writer().in_flight_bytes());
         let late_max = OVERLOAD_TIMEOUTS * options.election_timeout;
         // Bad intervals add up and good ones subtract, so no single interval decides.
         let grown = |so_far: Duration, is_bad: bool, most: Duration| {
@@ -232,7 +232,7 @@ impl HealthCheck {
 
     /// The time of the next check. A lane without peers and unfinished writes does not wake for it.
     pub(crate) fn next_check<P: Platform>(&self, cx: &Context<P>) -> Time {
-        let is_needed = !cx.options.peers.is_empty() || cx.log.oldest_write().is_some();
+        let is_needed = !cx.options.peers.is_empty() || cx.log.writer().oldest_write().is_some();
         if is_needed { self.next_at } else { Time::NEVER }
     }
 
@@ -264,7 +264,7 @@ fn pass_blocked_shards<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
 
 /// Compares the disks of other nodes with this one, in the shards that this node leads.
 fn disks_ahead<P: Platform>(shards: &[Shard], cx: &Context<P>) -> DisksAhead {
-    if cx.log.oldest_write().is_none() {
+    if cx.log.writer().oldest_write().is_none() {
         return DisksAhead::Unknown;
     }
     let is_led = |shard: &&Shard| shard.raft.role() == Role::Leader;

@@ -103,7 +103,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
 fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> Time {
     let Some(survey) = survey(shards, cx, slot) else { return Time::NEVER };
     let later = cx.now.plus(cx.options.heartbeat);
-    let end = cx.log.end_offset();
+    let end = cx.log.writer().end_offset();
     let peer = &mut cx.catch_ups.peers[slot];
     let grown = end - core::mem::replace(&mut peer.owed_until, end);
     peer.owed_bytes = (peer.owed_bytes + grown + grown / 2).min(OWED_BYTES_MAX);

@@ -131,7 +131,7 @@ impl ShardSurvey {
     /// Takes the steps that the answers allow. `ticks` is the time for which the lane has had surveys.
     pub(super) fn advance<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, ticks: u32) {
         self.answers.forget_deleted(&shard.surveyor(cx));
-        self.base_write.take_if(|sequence| cx.log.is_written(*sequence));
+        self.base_write.take_if(|sequence| cx.log.writer().is_written(*sequence));
         if cx.log.shard(shard.id).is_unlinked() {
             self.link(shard, cx, ticks);
         } else if let Some(lost) = self.overdue {
@@ -177,14 +177,14 @@ impl ShardSurvey {
         let peers: Vec<&LogSketch> = self.answers.sketches().map(|(_, sketch)| sketch).collect();
         let Some(chain) = cx.log.find_chain(shard.id, &peers, means) else { return };
         let base = chain.base_of.and_then(|number| peers.get(number));
-        let lacks_room = chain.last().term > shard.raft.term() && cx.log.room_for_vote().is_err();
+        let lacks_room = chain.last().term > shard.raft.term() && cx.log.writer().room_for_vote().is_err();
         if lacks_room || base.is_some_and(|peer| !shard.may_begin(cx, chain.before, peer)) {
             return;
         }
         let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
         let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
         let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
-        self.base_write = base.map(|_| cx.log.newest_write());
+        self.base_write = base.map(|_| cx.log.writer().newest_write());
         shard.durable = last.get().index;
         shard.applied = before.index;
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
@@ -238,10 +238,10 @@ impl ShardSurvey {
             shard.is_suspended = false;
             shard.raft.lower_floor_to_term();
         }
-        if (is_in_doubt || shard.raft.has_committed_guess()) && cx.log.room_for_vote().is_ok() {
+        if (is_in_doubt || shard.raft.has_committed_guess()) && cx.log.writer().room_for_vote().is_ok() {
             self.use_answers(shard, cx);
         }
-        if is_in_doubt && !shard.raft.is_below_floor() && cx.log.room_for_vote().is_ok() {
+        if is_in_doubt && !shard.raft.is_below_floor() && cx.log.writer().room_for_vote().is_ok() {
             cx.log.end_doubt(shard.id);
         }
         if !cx.log.shard(shard.id).is_in_doubt() {
@@ -353,11 +353,11 @@ impl Shard {
 
     /// Returns whether the log may begin with a peer's base. That needs the same checks as the base of a leader.
     fn may_begin<P: Platform>(&self, cx: &Context<P>, before: EntryId, peer: &LogSketch) -> bool {
-        let Ok(content) = cx.log.check_base(&peer.base, self.id, before) else { return false };
+        let Ok(content) = cx.log.writer().check_base(&peer.base, self.id, before) else { return false };
         let is_covered = cx.streams.as_ref().is_none_or(|streams| {
             let needed = LaneStreams::check_base(self.id, before.index, content.state);
             needed.is_some_and(|needed| streams.covers(&cx.log, self.id, needed))
         });
-        is_covered && cx.log.room_for_base(content.state.len()).is_ok()
+        is_covered && cx.log.writer().room_for_base(content.state.len()).is_ok()
     }
 }

@@ -15,7 +15,7 @@ impl Shard {
         let Some(slot) = cx.catch_ups.slot_of(to) else { return };
         let Some(Backlog { unsent: Some(index), intake, .. }) = self.raft.backlog(to, cx.now) else { return };
         let lagging = cx.catch_ups.lagging;
-        let end = cx.log.end_offset();
+        let end = cx.log.writer().end_offset();
         let peer = &mut cx.catch_ups.peers[slot];
         let is_needed = self.raft.needs_follower(to, lagging, cx.now);
         let is_awaited = is_needed && self.awaits_followers() && cx.log.shard(self.id).is_within_one_read(index);

@@ -66,7 +66,7 @@ impl Shard {
         let Message::Append { term, previous, entries_term, count, commit, round, released, .. } = message else {
             return None;
         };
-        let state = match cx.log.check_base(base, self.id, previous) {
+        let state = match cx.log.writer().check_base(base, self.id, previous) {
             Ok(content) => content.state,
             Err(malformed) => {
                 cx.observer.malformed_frame(from, &malformed);
@@ -92,6 +92,6 @@ impl Shard {
                 });
             }
         }
-        cx.log.room_for_base(state.len()).is_ok().then_some(message)
+        cx.log.writer().room_for_base(state.len()).is_ok().then_some(message)
     }
 }

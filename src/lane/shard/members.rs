@@ -124,7 +124,7 @@ impl Shard {
     /// Appends an entry that names these members. Returns false if the log has no room for it, or a large record is
     /// being appended.
     fn append_members<P: Platform>(&mut self, cx: &mut Context<P>, members: Members) -> bool {
-        if self.large_record.is_some() || cx.log.room_for_members().is_err() {
+        if self.large_record.is_some() || cx.log.writer().room_for_members().is_err() {
             return false;
         }
         let Ok(id) = self.raft.propose() else { return false };

@@ -248,7 +248,7 @@ impl Shard {
                 Ok(id)
             }
             Err(rejection) => {
-                cx.log.cancel_reserved(reserved);
+                cx.log.writer_mut().cancel_reserved(reserved);
                 Err(rejection)
             }
         }
@@ -376,7 +376,7 @@ impl Shard {
 
     /// Follower: begins the log where the leader's begins. The leader's base has been checked.
     fn restart_log<P: Platform>(&mut self, cx: &mut Context<P>, before: EntryId, base: &[u8]) {
-        let content = cx.log.check_base(base, self.id, before).expect("the base was checked on arrival");
+        let content = cx.log.writer().check_base(base, self.id, before).expect("the base was checked on arrival");
         cx.log.restart_after(self.id, before, content);
         self.update_members(cx);
         self.durable = self.durable.min(self.applied);

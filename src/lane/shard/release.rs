@@ -84,7 +84,7 @@ impl Shard {
     fn append_release<P: Platform>(&mut self, cx: &mut Context<P>, release: ReleaseRequest) -> Option<Outcome> {
         let ReleaseRequest { client, request, term, through, .. } = release;
         // A full log must accept a release, so the room that leaders leave to followers counts, too.
-        if cx.log.room_for_release().is_err() {
+        if cx.log.writer().room_for_release().is_err() {
             return Some(Outcome::Busy(BusyReason::Room));
         }
         if through > self.applied {

@@ -86,7 +86,7 @@ impl Shard {
         let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
         report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
         // A missing directory delays a segment just as a full filesystem does.
-        report.note(Symptom::NoSpace, cx.log.lacks_space() && !cx.log.has_lost_files());
+        report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.has_lost_files());
     }
 
     /// Returns this node's observations about the shard. Allocates nothing.
@@ -136,7 +136,7 @@ impl Shard {
         report.note(Symptom::PossibleLoss, cx.now < self.possible_loss_until);
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
-        report.note(Symptom::LogWorn, cx.log.is_worn());
+        report.note(Symptom::LogWorn, cx.log.writer().is_worn());
         report.note(Symptom::Suspended, self.is_recovering());
         report.note(Symptom::LacksEntries, !self.is_recovering() && raft.lacks_entries());
         report

@@ -103,7 +103,7 @@ impl Shard {
     /// A transfer would end the epoch of the engine that leads here. Call it repeatedly while the log is full.
     pub(crate) fn awaits_checkpoint<P: Platform>(&mut self, cx: &Context<P>) -> bool {
         let hints = cx.streams.as_ref().filter(|_| cx.is_stream(self.id)).map(|streams| &streams.table.hints);
-        if !hints.is_some_and(|hints| hints.wants_copy() && !hints.is_absent()) || cx.log.lacks_space() {
+        if !hints.is_some_and(|hints| hints.wants_copy() && !hints.is_absent()) || cx.log.writer().lacks_space() {
             return false;
         }
         let timeout = cx.options.election_timeout;

@@ -198,12 +198,12 @@ fn cluster_without_bundles_takes_none_and_keeps_its_version() {
         for request in [declaration(STREAMS), Request::Submit(alone(2, 0, b"a"))] {
             assert_eq!(answer(&mut bench, ALICE, request), Outcome::Forbidden, "{request:?}");
         }
-        assert_eq!(bench.lane.context.log.written_format(), 2);
+        assert_eq!(bench.lane.context.log.writer().written_format(), 2);
     }
 }
 
 #[test]
 fn log_of_a_cluster_with_bundles_has_their_version_and_no_writers() {
     let log = &lane(true).lane.context.log;
-    assert_eq!((log.written_format(), log.has_writers()), (BUNDLED_LOG_VERSION, false));
+    assert_eq!((log.writer().written_format(), log.has_writers()), (BUNDLED_LOG_VERSION, false));
 }

@@ -35,7 +35,7 @@ fn damage_after_an_idle_second_is_no_torn_write() {
     let until = bench.clock.0.get() + 1_000_000_000;
     while bench.clock.0.get() < until {
         let wake = bench.lane.turn().unwrap().next_wake.0;
-        let is_writing = bench.lane.context.log.oldest_write().is_some();
+        let is_writing = bench.lane.context.log.writer().oldest_write().is_some();
         let now = bench.clock.0.get() + 1000;
         bench.clock.0.set(if is_writing { now } else { wake.max(now) });
     }

@@ -24,9 +24,9 @@ use core::num::NonZeroU32;
 
 use bytemuck::{Pod, Zeroable};
 
-use crate::io::{Disk, DiskError, DiskWrite, SegmentId, SegmentSource};
+use crate::io::pool::Chunk;
+use crate::io::{DiskError, DiskWrite, SegmentId, SegmentSource};
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::Log;
 use crate::log::format::batch::{BatchHeader, REWRITTEN_LOG};
 use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
 use crate::log::format::record::RecordError;
@@ -187,52 +187,45 @@ impl IndexQueue {
         current.for_each(|current| current.is_excluded = true);
     }
 
+    /// Returns the oldest segment that needs an index, if its write may begin when the batch `durable` is durable.
+    #[inline]
+    pub(in crate::log) fn due_segment(&self, durable: u64) -> Option<u32> {
+        let span = self.full.front()?;
+        (self.in_flight.is_none() && durable >= self.newest_state).then_some(span.first.segment)
+    }
+
+    /// Takes the due segment off the queue. Returns the write of its index, unless the segment cannot have one.
+    pub(in crate::log) fn next_write(
+        &mut self,
+        shards: &Shards,
+        segment_bytes: u64,
+        version: u8,
+        mut chunk: Chunk,
+    ) -> Option<DiskWrite> {
+        let span = self.full.pop_front().expect("an index is due");
+        let segment = span.first.segment;
+        let offset = index_offset(segment_bytes);
+        let end = u64::from(span.last.offset) + span.last.span_bytes() as u64;
+        if end > offset || shards.logs.iter().any(|log| log.has_repairs_in(segment)) {
+            return None;
+        }
+        let is_earlier = self.writes_earlier && version < REWRITTEN_LOG;
+        let len_bytes = encode(&span, shards, is_earlier, chunk.spare_mut(0..(segment_bytes - offset) as usize))?;
+        let bytes = chunk.freeze(len_bytes.next_multiple_of(BLOCK_BYTES_MAX));
+        Some(DiskWrite { sequence: INDEX_WRITE, segment: SegmentId(segment.into()), offset, bytes })
+    }
+
+    /// Notes that the disk has accepted the index of this segment.
+    pub(in crate::log) fn started(&mut self, segment: u32) {
+        self.in_flight = Some(segment);
+    }
+
     pub(in crate::log) fn is_writing(&self, segment: u32) -> bool {
         self.in_flight == Some(segment)
     }
 
     pub(in crate::log) fn written(&mut self) {
         self.in_flight = None;
-    }
-}
-
-impl<D: Disk> Log<D> {
-    /// Starts to write the index of the oldest segment that needs one, once all its entries are only on the disk.
-    #[inline]
-    pub(in crate::log) fn write_index(&mut self) {
-        let Some(span) = self.indexes.full.front() else { return };
-        let segment = span.first.segment;
-        let is_in_memory = self.recent.oldest_segment().is_some_and(|oldest| oldest <= segment);
-        let is_waiting = self.indexes.in_flight.is_some() || self.head.durable < self.indexes.newest_state;
-        // Records come first: they have their next chunk. The smallest pool has no other chunk than the one for reads.
-        if is_in_memory
-            || is_waiting
-            || self.doubts.has_any()
-            || !self.retry_queue.is_empty()
-            || self.spare_chunk.is_none()
-        {
-            return;
-        }
-        if self.pool.available() == 0 && (!self.read_cache.evict() || self.pool.available() == 0) {
-            return;
-        }
-        let span = self.indexes.full.pop_front().expect("it was just found");
-        if self.shards.logs.iter().any(|log| log.has_repairs_in(segment)) {
-            return;
-        }
-        let offset = index_offset(self.disk.segment_bytes());
-        let end = u64::from(span.last.offset) + span.last.span_bytes() as u64;
-        let Some(mut chunk) = self.pool.acquire().filter(|_| end <= offset) else { return };
-        let room = (self.disk.segment_bytes() - offset) as usize;
-        let is_earlier = self.indexes.writes_earlier && self.head.version < REWRITTEN_LOG;
-        let Some(len_bytes) = encode(&span, &self.shards, is_earlier, chunk.spare_mut(0..room)) else { return };
-        let len_bytes = len_bytes.next_multiple_of(BLOCK_BYTES_MAX);
-        let bytes = chunk.freeze(len_bytes);
-        let segment_id = SegmentId(u64::from(segment));
-        // Without room for the write, the segment has no index. Opening the log then reads it.
-        if self.disk.write(DiskWrite { sequence: INDEX_WRITE, segment: segment_id, offset, bytes }).is_ok() {
-            self.indexes.in_flight = Some(segment);
-        }
     }
 }
 

@@ -30,6 +30,7 @@ use alloc::vec::Vec;
 
 use crate::io::Disk;
 use crate::io::pool::BufferPool;
+use crate::log::closing_mark::ClosingMark;
 use crate::log::events::RecoveredShard;
 use crate::log::format::batch::CIRCULAR_LOG;
 use crate::log::format::index::{IndexQueue, IndexTrust};
@@ -44,7 +45,6 @@ use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, Durable, FlushProof, Index, Term, WriteSequence};
 
 pub(in crate::log) struct RecoveredLog {

@@ -10,6 +10,7 @@ use core::ops::Range;
 
 use crate::io::SegmentSource;
 use crate::io::pool::BufferPool;
+use crate::log::closing_mark::ClosingMark;
 use crate::log::format::index::IndexTrust;
 use crate::log::format::record::{self, RecordHeader};
 use crate::log::identity::LogIdentity;
@@ -25,7 +26,6 @@ use crate::log::read::search::read_region;
 use crate::log::shards::disk_extent::{DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term};
 
 /// The readable part of a log.

@@ -8,12 +8,12 @@ use crate::io::pool::Chunk;
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX};
+use crate::log::closing_mark::ClosingMark;
 use crate::log::format::batch::{self, BLOCK_BYTES_MIN, BatchHeader, DecodedHeader, HEADER_BYTES, VERSION};
 use crate::log::format::index::{SegmentIndex, index_offset};
 use crate::log::format::record::RecordError;
 use crate::log::identity::LogIdentity;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::write::proof::ClosingMark;
 
 /// Length of one read from the disk, unless a batch is longer.
 const READ_BYTES: u64 = 1 << 20;

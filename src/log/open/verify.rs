@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentSource};
+use crate::log::closing_mark::ClosingMark;
 use crate::log::format::record;
 use crate::log::open::cases::EndKind;
 use crate::log::open::error::OpenError;
@@ -20,7 +21,6 @@ use crate::log::shards::disk_extent::BatchRange;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::write::proof::ClosingMark;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
 
 /// Way in which a log ends.

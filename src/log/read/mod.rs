@@ -2,15 +2,14 @@
 
 mod boundaries;
 pub(super) mod cache;
-pub(super) mod recent_batches;
 pub(super) mod search;
 
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::log::Log;
 use crate::log::format::record;
 use crate::log::shards::memory_extent::MemoryExtent;
-use crate::log::{Health, Log};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId, Term};
 
@@ -56,7 +55,7 @@ impl<D: Disk> Log<D> {
     /// If the shard has no entry `from`.
     #[inline]
     pub fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
-        if !matches!(self.health, Health::Good) {
+        if self.writer.has_failed() {
             // Entries that were appended after the failure are not in memory.
             return Span::Fetching;
         }
@@ -89,13 +88,6 @@ impl<D: Disk> Log<D> {
             }
         }
         if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
-    }
-
-    /// Returns the length of the longest append that a log like this one can store, because a batch lies within one
-    /// segment. Only the simulator has segments so small that this is below the protocol's limit.
-    #[inline]
-    pub(crate) fn append_bytes_max(&self) -> usize {
-        self.head.segment_bytes as usize / 2
     }
 
     /// Returns whether a read of this entry from the disk has found damage that is not repaired yet.
@@ -158,7 +150,7 @@ impl<D: Disk> Log<D> {
         if let Some(extent) = self.shards.logs[position].newest_extent(from)
             && u32::from(extent.count) == count
         {
-            return give(self.extent_bytes(extent));
+            return give(self.writer.extent_bytes(extent));
         }
         let last = self.shards.logs[position].last;
         let end = from.0 + u64::from(count);
@@ -203,24 +195,11 @@ impl<D: Disk> Log<D> {
             }
         }
         for extent in log.in_memory_from(from) {
-            if !give(extent, self.extent_bytes(extent)) {
+            if !give(extent, self.writer.extent_bytes(extent)) {
                 break;
             }
         }
         None
-    }
-
-    /// Returns the bytes of a memory extent.
-    fn extent_bytes(&self, extent: &MemoryExtent) -> &[u8] {
-        let len_bytes = extent.len_bytes as usize;
-        if let Some(open) = &self.open_batch
-            && extent.place >= open.place
-        {
-            let at = (extent.place.offset - open.place.offset) as usize;
-            let chunk = self.chunk.as_ref().expect("an open batch lies in a chunk");
-            return &chunk.spare()[at..at + len_bytes];
-        }
-        self.recent.get(extent.place, len_bytes).expect("an extent is in memory until its batch is evicted")
     }
 
     /// Reads the shard's last whole record that is not released, or its first part. Blocks, so call it only before the
@@ -255,7 +234,7 @@ impl<D: Disk> Log<D> {
         for extent in extents.iter().rev().skip_while(|extent| extent.first > log.retention.last_data.0) {
             let (begin, bytes) = search::read_region(&mut self.disk, extent).ok()?;
             let region = crate::log::shards::disk_extent::ReadRegion { begin, bytes: &bytes };
-            let found = region.find(&self.head.identity, shard, &[extent.starting_at(first.0)]);
+            let found = region.find(&self.writer.head().identity, shard, &[extent.starting_at(first.0)]);
             let pieces = found.extents.iter().map(|piece| &region.bytes_from(piece.place)[..piece.len_bytes as usize]);
             let entries = pieces.flat_map(record::records).flatten();
             if let Some(last) = entries.filter_map(|entry| pick(&entry.header, entry.payload)).last() {

@@ -182,11 +182,6 @@ impl<D: crate::io::Disk> crate::log::Log<D> {
 
 #[cfg(feature = "node")]
 impl<D: crate::io::Disk> crate::log::Log<D> {
-    /// Returns the segments that exist.
-    pub(crate) fn segments(&self) -> Range<u64> {
-        self.head.first..self.head.end
-    }
-
     /// Notes whether the file of one of them is missing or has the wrong length.
     pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
         self.repairs.has_lost_files = has_lost_files;

@@ -98,7 +98,7 @@ impl<D: Disk> Log<D> {
         let find = |sketches: &[&LogSketch]| self.shards.find_chain(position, sketches, means).filter(has_base);
         // The journal comes last, because only peers know whether the lost entries have a copy, and what they held.
         find(peers).or_else(|| {
-            let journal = self.journal.sketch(position).filter(|_| means == ChainMeans::Loose)?;
+            let journal = self.writer.journal().sketch(position).filter(|_| means == ChainMeans::Loose)?;
             find(&[peers, &[&journal]].concat())
         })
     }
@@ -109,23 +109,17 @@ impl<D: Disk> Log<D> {
         let position = self.shards.position_of(shard);
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
         let own = self.shards.logs[position].sketch();
-        let journal = self.journal.sketch(position).unwrap_or_default();
+        let journal = self.writer.journal().sketch(position).unwrap_or_default();
         let peers = &[peers, &[&journal]].concat();
         self.shards.logs[position].guesses = chain.guesses(&[peers.as_slice(), &[&own]].concat());
-        self.shards.link(position, ClusterId(self.head.identity.cluster), chain, peers);
+        self.shards.link(position, ClusterId(self.writer.head().identity.cluster), chain, peers);
         self.doubts.unlinked -= 1;
         // The hole may have held the first entries of a writer, and all batches that say so.
         if peers.iter().any(|peer| peer.has_writers) {
-            self.head.require_version(NUMBERED_LOG);
+            self.writer.require_version(NUMBERED_LOG);
         }
         self.shards.is_restarted = false;
-        self.indexes.note_restarted(self.head.sequence);
-        if has_new_base {
-            self.journal.note_jump(position, &self.shards.logs[position]);
-            let log = &self.shards.logs[position];
-            let state = log.base_state().to_vec();
-            self.append_base(position, &state, if log.last == log.before { Priority::High } else { Priority::Copy });
-        }
+        self.writer.note_linked(&mut self.disk, &mut self.shards, position, has_new_base);
         self.note_lost_entries(position);
         self.update_state_room(position);
         self.needed.count_soon();
@@ -142,7 +136,7 @@ impl<D: Disk> Log<D> {
         self.update_retention(position, RetentionEvent::Guessed(first));
         self.needed.count_soon();
         if !self.is_journaled(shard) {
-            self.journal.cover(position, &self.shards.logs[position]);
+            self.writer.journal_mut().cover(position, &self.shards.logs[position]);
         }
         last.unwrap_or_default()
     }
@@ -167,14 +161,14 @@ impl<D: Disk> Log<D> {
     pub(crate) fn end_doubt(&mut self, shard: ShardId) {
         let position = self.shards.position_of(shard);
         self.doubts.in_doubt -= usize::from(core::mem::take(&mut self.shards.logs[position].is_in_doubt));
-        self.journal.cover(position, &self.shards.logs[position]);
-        self.append_vote_again(position, Priority::High);
+        self.writer.journal_mut().cover(position, &self.shards.logs[position]);
+        self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::High);
     }
 
     /// Writes the doubt of all shards down, because the next write destroys the reason for it.
     pub(in crate::log) fn note_doubts(&mut self) {
         for position in 0..self.shards.logs.len() {
-            self.append_vote_again(position, Priority::High);
+            self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::High);
         }
     }
 }

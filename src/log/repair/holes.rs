@@ -23,8 +23,7 @@ use crate::log::repair::{REPAIR_WRITE, RepairIo, RepairWrites};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::write::head::Priority;
-use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
+use crate::log::write::head::{COPIES_PER_TURN, COPY_BYTES, Priority};
 use crate::types::Index;
 
 /// Maximum number of holes at which the log works at a time. The scrubber's next pass finds the rest again.
@@ -129,15 +128,18 @@ impl<D: Disk> Log<D> {
         if is_batch && !self.is_recent(&places) {
             return self.repair(places.start.segment, places.start.offset..places.end.offset);
         }
-        let first = LogPosition { segment: self.head.first as u32, offset: 0 };
-        for part in split_by_segment(places.start.max(first)..places.end.min(self.head.next), self.head.segment_bytes) {
+        let first = LogPosition { segment: self.writer.head().first as u32, offset: 0 };
+        for part in split_by_segment(
+            places.start.max(first)..places.end.min(self.writer.head().next),
+            self.writer.head().segment_bytes,
+        ) {
             self.begin_hole(part, HoleStage::New { is_reported: false, is_batch });
         }
     }
 
     /// Reads the extents at these positions once.
     pub(super) fn check_extents(&mut self, places: Range<LogPosition>) {
-        for part in split_by_segment(places, self.head.segment_bytes) {
+        for part in split_by_segment(places, self.writer.head().segment_bytes) {
             let holes = &mut self.repairs.holes;
             if !holes.iter().any(|hole| hole.is_check && hole.places == part) {
                 holes.push(LogHole::check_of(part));
@@ -154,7 +156,7 @@ impl<D: Disk> Log<D> {
             let found = record::decode_header(&bytes[(extent.place.offset - begin.offset) as usize..]);
             !found.is_ok_and(|(record, _)| (record.shard, record.term) == (log.shard.0, extent.term))
         };
-        header.incarnation < self.head.incarnation
+        header.incarnation < self.writer.head().incarnation
             && self.shards.logs.iter().any(|log| {
                 extents_in(log, &places)
                     .chain(log.unlinked_extents())
@@ -184,7 +186,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a durable batch at these positions is still in memory.
     fn is_recent(&self, places: &Range<LogPosition>) -> bool {
-        self.recent.overlapping(places.clone(), self.head.durable).next().is_some()
+        self.writer.recent().overlapping(places.clone(), self.writer.head().durable).next().is_some()
     }
 
     /// Takes the next step at the first open hole.
@@ -192,7 +194,7 @@ impl<D: Disk> Log<D> {
         let Some(at) = self.repairs.holes.iter().position(LogHole::is_open) else { return };
         let LogHole { ref places, stage, is_known, is_fallback, .. } = self.repairs.holes[at];
         let places = places.clone();
-        if u64::from(places.start.segment) < self.head.first {
+        if u64::from(places.start.segment) < self.writer.head().first {
             self.repairs.holes.remove(at);
             return;
         }
@@ -223,7 +225,7 @@ impl<D: Disk> Log<D> {
                 }
             }
             HoleStage::Restating(shard) => self.restate(places.start.segment, shard),
-            stage @ HoleStage::Writing(sequence) if self.head.durable < sequence => stage,
+            stage @ HoleStage::Writing(sequence) if self.writer.head().durable < sequence => stage,
             HoleStage::Writing(_) | HoleStage::Done => {
                 let location = self.disk.location_of(SegmentId(places.start.segment.into()));
                 let what = format!("{location} at byte {}: the votes and bases", places.start.offset);
@@ -238,7 +240,7 @@ impl<D: Disk> Log<D> {
     /// Starts to write the batches in a hole again that are still in memory. Returns whether that closes the hole.
     fn write_from_memory(&mut self, places: &Range<LogPosition>) -> bool {
         let segment = SegmentId(places.start.segment.into());
-        let batches = self.recent.overlapping(places.clone(), self.head.durable);
+        let batches = self.writer.recent().overlapping(places.clone(), self.writer.head().durable);
         let queued: Vec<DiskWrite> = batches
             .map(|(at, bytes)| DiskWrite {
                 sequence: REPAIR_WRITE,
@@ -250,7 +252,7 @@ impl<D: Disk> Log<D> {
         if !queued.is_empty() {
             self.repairs.io = RepairIo::Writing(RepairWrites::from_memory(places.start, queued.into()));
         }
-        self.recent.oldest_place().is_some_and(|oldest| oldest <= places.start)
+        self.writer.recent().oldest_place().is_some_and(|oldest| oldest <= places.start)
     }
 
     /// Starts to read the next extent that reaches into the hole. With `copies`, the whole entries in the hole
@@ -274,7 +276,9 @@ impl<D: Disk> Log<D> {
                 continue;
             };
             let hole = copies.then(|| places.clone());
-            if self.spare_chunk.is_none() || !self.read_cache.check(&mut self.disk, &self.pool, shard, extent, hole) {
+            if !self.writer.has_spare_chunk()
+                || !self.read_cache.check(&mut self.disk, self.writer.pool(), shard, extent, hole)
+            {
                 return HoleStage::Checking { shard, after, token };
             }
             let after = Some((extent.place, extent.first));
@@ -290,18 +294,18 @@ impl<D: Disk> Log<D> {
         for position in first..end {
             let log = &self.shards.logs[position];
             let state = log.base_state().to_vec();
-            if log.is_unlinked() || self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
+            if log.is_unlinked() || self.writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
                 return HoleStage::Restating(position);
             }
             if log.before.index > Index::ZERO && log.base_segment <= segment {
-                self.append_base(position, &state, Priority::Copy);
+                self.writer.append_base(&mut self.disk, &mut self.shards, position, &state, Priority::Copy);
             }
-            self.append_vote_again(position, Priority::Copy);
+            self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::Copy);
         }
         if end < self.shards.logs.len() {
             HoleStage::Restating(end)
         } else {
-            HoleStage::Writing(self.indexes.newest_state)
+            HoleStage::Writing(self.writer.indexes().newest_state)
         }
     }
 }

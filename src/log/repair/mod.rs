@@ -132,7 +132,6 @@ struct RepairWrites {
     whole: Range<LogPosition>,
     queued: VecDeque<DiskWrite>,
     is_in_flight: bool,
-    is_after_end: bool,
     /// Descriptions of what the writes restore.
     restored: Vec<String>,
 }
@@ -141,7 +140,7 @@ impl RepairWrites {
     /// Creates the writes of batches that are still in memory. No read has used their place on the disk.
     fn from_memory(place: LogPosition, queued: VecDeque<DiskWrite>) -> RepairWrites {
         let restored = alloc::vec![format!("{} batches, from memory", queued.len())];
-        RepairWrites { place, whole: place..place, queued, is_in_flight: false, is_after_end: false, restored }
+        RepairWrites { place, whole: place..place, queued, is_in_flight: false, restored }
     }
 }
 
@@ -260,7 +259,7 @@ impl<D: Disk> Log<D> {
 
     /// Lets time pass for the repairs. Call it at equal intervals. Requests without an answer become due again.
     pub(crate) fn tick_repairs(&mut self, sink: &mut impl FnMut(LogEvent)) {
-        let first = self.head.first;
+        let first = self.writer.head().first;
         self.read_cache.damaged.tick(&self.shards.logs);
         self.repairs.holes.retain(|hole| u64::from(hole.segment()) >= first);
         self.tick_patches(sink);
@@ -333,7 +332,7 @@ impl<D: Disk> Log<D> {
         let id = header.id();
         if id.index <= log.before.index {
             // A crash brings dropped entries back until their base is durable.
-            return self.head.durable >= self.indexes.newest_state;
+            return self.writer.head().durable >= self.writer.indexes().newest_state;
         }
         let committed = log.committed.min(log.last.index).min(id.index);
         let term = if committed > log.before.index { log.term_of(committed) } else { log.before.term };
@@ -352,7 +351,7 @@ impl<D: Disk> Log<D> {
     fn continue_batch(&mut self) {
         match &mut self.repairs.io {
             RepairIo::Idle => self.start_repair_read(),
-            RepairIo::Writing(writes) if !writes.is_in_flight && self.retry_queue.is_empty() => {
+            RepairIo::Writing(writes) if !writes.is_in_flight && !self.writer.has_waiting_writes() => {
                 let Some(write) = writes.queued.pop_front() else { return };
                 match self.disk.write(write) {
                     Ok(()) => writes.is_in_flight = true,
@@ -364,26 +363,23 @@ impl<D: Disk> Log<D> {
     }
 
     fn start_repair_read(&mut self) {
-        let segments = self.head.first..=u64::from(self.head.next.segment);
+        let segments = self.writer.head().first..=u64::from(self.writer.head().next.segment);
         let is_due = |job: &&RepairJob| job.stage == RepairStage::Due && segments.contains(&job.place.segment.into());
         // Copies take memory, so they are written first.
         let due = self.repairs.jobs.iter().filter(is_due).min_by_key(|job| job.wanted.is_empty());
-        let Some(job) = due.filter(|_| self.spare_chunk.is_some()) else { return };
+        let Some(job) = due.filter(|_| self.writer.has_spare_chunk()) else { return };
         let place = job.place;
         let middle = place.offset.next_multiple_of(BLOCK_BYTES_MAX as u32);
         let around = middle.saturating_sub(BATCH_BYTES_MAX as u32)..middle + BATCH_BYTES_MAX as u32;
         let Range { start, end } = job.batch.clone().unwrap_or(around);
         let batch = job.batch.as_ref().map(|batch| batch.start);
-        if self.pool.available() == 0 {
-            self.read_cache.evict();
-        }
-        let Some(into) = self.pool.acquire() else { return };
+        let Some(into) = self.read_cache.acquire(self.writer.pool()) else { return };
         let begin = start - start % BLOCK_BYTES_MAX as u32;
-        let end = u64::from(end).next_multiple_of(BLOCK_BYTES_MAX as u64).min(self.head.segment_bytes);
+        let end = u64::from(end).next_multiple_of(BLOCK_BYTES_MAX as u64).min(self.writer.head().segment_bytes);
         let len_bytes = (end - u64::from(begin)) as usize;
         let segment = SegmentId(place.segment.into());
         if self.disk.read(DiskRead { token: REPAIR_READ, segment, offset: begin.into(), len_bytes, into }).is_ok() {
-            let window = RepairWindow { place, batch, begin, len_bytes, durable: self.head.durable };
+            let window = RepairWindow { place, batch, begin, len_bytes, durable: self.writer.head().durable };
             self.repairs.io = RepairIo::Reading(window);
         }
     }
@@ -395,7 +391,7 @@ impl<D: Disk> Log<D> {
         let Some(at) = self.repairs.jobs.iter().position(|job| job.place == window.place) else { return false };
         let mut job = self.repairs.jobs.remove(at);
         let bytes = chunk.spare_mut(0..window.len_bytes);
-        let found = window.find_batch(bytes, &self.head.identity);
+        let found = window.find_batch(bytes, &self.writer.head().identity);
         let Some(header) = found.filter(|header| self.is_in_chain(header, window.durable)) else {
             // A start also reports batches that a crash has torn.
             if job.is_reported {
@@ -425,8 +421,8 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a batch is at most the batch `durable`, and the opening has not cut it off.
     fn is_in_chain(&self, header: &BatchHeader, durable: u64) -> bool {
-        let recovered = self.head.sequence - self.head.writes;
-        header.sequence <= if header.incarnation < self.head.incarnation { recovered } else { durable }
+        let recovered = self.writer.head().sequence - self.writer.head().writes;
+        header.sequence <= if header.incarnation < self.writer.head().incarnation { recovered } else { durable }
     }
 
     /// Restores a batch in the chunk as far as possible, and queues the writes. Returns the next stage of the repair,
@@ -448,7 +444,7 @@ impl<D: Disk> Log<D> {
         let first = LogPosition { segment: header.segment, offset: header.offset };
         let whole = job.place.min(first)..first.plus(mend::record_end(&header));
         let place = job.place;
-        let writes = RepairWrites { place, whole, queued, is_in_flight: false, is_after_end: false, restored };
+        let writes = RepairWrites { place, whole, queued, is_in_flight: false, restored };
         self.repairs.io = RepairIo::Writing(writes);
         job.is_reported |= !is_repairable;
         if !is_repairable && !self.repairs.has_peers {
@@ -462,7 +458,7 @@ impl<D: Disk> Log<D> {
     /// Overwrites a segment with irreparable damage early, if only entries that nobody wants are lost by that.
     fn overwrite_if_released(&mut self, segment: u32) {
         if self.shards.logs.iter().all(|log| log.retention.drops_only_unwanted()) {
-            self.overwrite_damaged(SegmentId(segment.into()));
+            self.writer.overwrite_damaged(SegmentId(segment.into()));
         }
     }
 
@@ -520,7 +516,7 @@ impl<D: Disk> Log<D> {
             }
             // Memory of a write is aligned to the largest block. The rest of that block may be new since the read.
             let start = at / BLOCK_BYTES_MAX * BLOCK_BYTES_MAX;
-            let end = (at + BLOCK_BYTES_MIN).next_multiple_of(self.head.block);
+            let end = (at + BLOCK_BYTES_MIN).next_multiple_of(self.writer.head().block);
             match runs.last_mut() {
                 Some(run) if run.end >= start => run.end = end,
                 _ => runs.push(start..end),
@@ -537,6 +533,7 @@ impl<D: Disk> Log<D> {
     /// Notes that a write of a repair is durable. Returns whether entries may have become readable.
     #[cold]
     pub(in crate::log) fn repair_written(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
+        self.writer.set_clearing(false);
         if let RepairIo::Writing(writes) = &mut self.repairs.io {
             writes.is_in_flight = false;
         }

@@ -21,9 +21,8 @@ use crate::log::repair::unreadable::DamagedRead;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
-use crate::log::write::head::Priority;
-use crate::log::write::reclaim::COPY_BYTES;
-use crate::log::write::rewrite::StagedRun;
+use crate::log::write::copies::StagedCopies;
+use crate::log::write::head::{COPY_BYTES, Priority};
 use crate::types::{EntryId, Index, KeepRule, NodeId, ShardId, Term};
 
 /// Maximum number of requests without an answer: for one range of entries, and for all.
@@ -99,19 +98,21 @@ impl PatchRoom {
 
 impl<D: Disk> Log<D> {
     fn patch_room(&self) -> PatchRoom {
-        let leaves_room = |room: FreeRoom| room.leaves(self.write_bytes() as u64, PATCH_EIGHTHS);
-        if leaves_room(self.head.allowed_room(0)) && self.head.existing_room(0).is_none_or(leaves_room) {
+        let leaves_room = |room: FreeRoom| room.leaves(self.writer.head().copies_write_bytes() as u64, PATCH_EIGHTHS);
+        if leaves_room(self.writer.head().allowed_room(0))
+            && self.writer.head().existing_room(0).is_none_or(leaves_room)
+        {
             return PatchRoom::All;
         }
         PatchRoom::Urgent {
-            rewritten: self.needed.has_garbage(&self.head.lengths()).then_some(self.head.needed),
+            rewritten: self.needed.has_garbage(&self.writer.head().lengths()).then_some(self.writer.head().needed),
             is_rewriting: self.rewrites.is_active,
         }
     }
 
     /// Returns an unreadable entry to request from the peers now.
     pub(super) fn next_lost_entry(&mut self) -> Option<(ShardId, EntryId)> {
-        let (write_bytes, room) = (self.write_bytes(), self.patch_room());
+        let (write_bytes, room) = (self.writer.head().copies_write_bytes(), self.patch_room());
         let repairs = &mut self.repairs;
         let received_bytes: usize = repairs.patching.received.iter().map(|copy| copy.bytes.len()).sum();
         if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
@@ -171,7 +172,7 @@ impl<D: Disk> Log<D> {
     /// readable.
     pub(super) fn continue_patches(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
         let patching = &mut self.repairs.patching;
-        let has_news = !patching.written.is_empty() && self.head.durable >= patching.written_in;
+        let has_news = !patching.written.is_empty() && self.writer.head().durable >= patching.written_in;
         if has_news {
             for (shard, patch) in core::mem::take(&mut patching.written) {
                 self.adopt_patch(shard, patch);
@@ -203,27 +204,20 @@ impl<D: Disk> Log<D> {
             log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1, is_awaited).is_empty()
         });
         received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
-        let mut staged = Vec::new();
-        let mut runs: Vec<StagedRun> = Vec::new();
+        let mut staged = StagedCopies::default();
         let mut count = 0;
         for ReceivedCopy { shard, header, bytes } in &received {
-            if count > 0 && staged.len() + RECORD_HEADER_BYTES + bytes.len() > self.write_bytes() {
+            if count > 0
+                && staged.len_bytes() + RECORD_HEADER_BYTES + bytes.len() > self.writer.head().copies_write_bytes()
+            {
                 break;
             }
-            let last = Index(header.index);
-            match runs.last_mut().filter(|run| (run.shard, run.last.next()) == (*shard, last)) {
-                Some(run) => (run.count, run.last) = (run.count + 1, last),
-                None => {
-                    staged.resize(staged.len() + RECORD_HEADER_BYTES, 0);
-                    runs.push(StagedRun { shard: *shard, count: 1, last });
-                }
-            }
-            staged.extend_from_slice(bytes);
+            staged.add(*shard, Index(header.index), 1, &[bytes]);
             count += 1;
         }
-        if count > 0 && self.find_placement(staged.len(), Priority::Rewrite).is_ok() {
-            self.repairs.patching.written = self.append_runs(&staged, &runs);
-            self.repairs.patching.written_in = self.head.sequence + 1;
+        if count > 0 && self.writer.find_placement(staged.len_bytes(), Priority::Rewrite).is_ok() {
+            self.repairs.patching.written = self.writer.append_copies(&mut self.disk, &self.shards, &staged);
+            self.repairs.patching.written_in = self.writer.head().sequence + 1;
             let written = self.repairs.patching.written.iter().map(|(_, patch)| patch.place.segment);
             self.patched_segment = written.chain(self.patched_segment).max();
             for copy in received.drain(..count).filter(|copy| copy.header.kind() == Some(RecordKind::Members)) {
@@ -323,7 +317,9 @@ impl<D: Disk> Log<D> {
             let Some(through) = read.held(log).take_while(|index| *index <= unneeded.0).last() else { continue };
             let mut state = Vec::new();
             state_of(log.shard, log.last_droppable(), &mut state);
-            if read.ticks < OVERDUE_TICKS || self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
+            if read.ticks < OVERDUE_TICKS
+                || self.writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err()
+            {
                 continue;
             }
             let before = EntryId { term: Term(read.term), index: Index(through) };
@@ -335,10 +331,10 @@ impl<D: Disk> Log<D> {
     /// Drops the shard's entries up to a peer's base, which the caller has checked. The log must have that entry
     /// committed and durable, and room for the base.
     pub(crate) fn adopt_base(&mut self, shard: ShardId, before: EntryId, base: &[u8]) {
-        let content = self.check_base(base, shard, before).expect("the caller has checked the base");
+        let content = self.writer.check_base(base, shard, before).expect("the caller has checked the base");
         let position = self.shards.position_of(shard);
         if self.shards.logs[position].on_disk_from(before.index).is_empty() {
-            self.recent.evict_durable(self.head.durable, &mut self.shards);
+            self.writer.evict_durable(&mut self.shards);
         }
         let log = &mut self.shards.logs[position];
         log.committed = log.committed.max(before.index);
@@ -347,12 +343,7 @@ impl<D: Disk> Log<D> {
 
     /// Drops the shard's entries up to `before`, all of which are only on the disk, and appends its base.
     fn begin_after(&mut self, position: usize, before: EntryId, state: &[u8], priority: Priority) {
-        let log = &mut self.shards.logs[position];
-        log.drop_through(before);
-        if let Some(segment) = log.shed_segment {
-            self.indexes.forget_through(segment);
-        }
-        self.append_base(position, state, priority);
+        self.writer.begin_after(&mut self.disk, &mut self.shards, position, before, state, priority);
         self.update_state_room(position);
         self.reclaim.search_again();
     }

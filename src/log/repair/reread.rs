@@ -4,15 +4,16 @@
 
 use alloc::vec::Vec;
 
-use super::OVERDUE_TICKS;
-use super::unreadable::DamagedRead;
 use crate::io::Disk;
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, CHUNK_BYTES};
+use crate::log::Log;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, HEADER_BYTES};
+use crate::log::format::record;
+use crate::log::repair::OVERDUE_TICKS;
+use crate::log::repair::unreadable::DamagedRead;
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::rewritten::push_copy;
-use crate::log::{Log, record};
 use crate::types::{EntryId, Index, ShardId, Term};
 
 const PAUSE_TICKS: u32 = 4;
@@ -52,7 +53,7 @@ impl<D: Disk> Log<D> {
         for hole in self.repairs.hole_places() {
             let begin = hole.start.offset - hole.start.offset % BLOCK_BYTES_MAX as u32;
             for offset in (begin..hole.end.offset).step_by(BATCH_BYTES_MAX) {
-                let len_bytes = (self.head.segment_bytes - u64::from(offset)).min(CHUNK_BYTES as u64) as u32;
+                let len_bytes = (self.writer.head().segment_bytes - u64::from(offset)).min(CHUNK_BYTES as u64) as u32;
                 let part = DiskExtent::lost(0, 0..0, LogPosition { offset, ..hole.start });
                 regions.push((shard, DiskExtent { len_bytes, ..part }));
             }
@@ -63,13 +64,13 @@ impl<D: Disk> Log<D> {
     /// Starts to read the region after the last region, or else the first region.
     fn start_reread(&mut self) {
         let last = self.repairs.rereads.last.map(|last| (last.place, last.first));
-        let segments = self.head.first..self.head.end;
+        let segments = self.writer.head().first..self.writer.head().end;
         let regions = self.overdue_regions().into_iter().filter(|(_, it)| segments.contains(&it.place.segment.into()));
         let next = regions.min_by_key(|(_, it)| (Some((it.place, it.first)) <= last, it.place, it.first));
         // The cache gets an extent without entries, so that it neither keeps nor reports anything.
         if let Some((shard, region)) = next
-            && self.spare_chunk.is_some()
-            && self.read_cache.check(&mut self.disk, &self.pool, shard, &region.with_count(0), None)
+            && self.writer.has_spare_chunk()
+            && self.read_cache.check(&mut self.disk, self.writer.pool(), shard, &region.with_count(0), None)
         {
             let in_flight = Some((self.read_cache.last_token(), shard));
             self.repairs.rereads = RereadProgress { last: Some(region), in_flight, idle_ticks: 0 };
@@ -93,7 +94,7 @@ impl<D: Disk> Log<D> {
 
     /// Forgets the damage of the entries that are whole in their source again. Returns whether there were any.
     fn clear_damage(&mut self, shard: usize, source: DiskExtent, region: &ReadRegion<'_>) -> bool {
-        let found = region.find(&self.head.identity, self.shards.logs[shard].shard, &[source]);
+        let found = region.find(&self.writer.head().identity, self.shards.logs[shard].shard, &[source]);
         let mut whole = Vec::new();
         for read in &self.read_cache.damaged.0 {
             if read.shard == shard && self.source_of(read).is_some_and(|it| it.place == source.place) {
@@ -112,7 +113,7 @@ impl<D: Disk> Log<D> {
     fn keep_lost_entries(&mut self, region: &ReadRegion<'_>) -> bool {
         let mut has_found = false;
         for at in (0..region.bytes.len()).step_by(BLOCK_BYTES_MIN) {
-            let Some(batch) = region.own_header(&self.head.identity, region.begin.plus(at)) else { continue };
+            let Some(batch) = region.own_header(&self.writer.head().identity, region.begin.plus(at)) else { continue };
             let BatchRange { begin, end } = BatchRange::new(&batch);
             let mut place = begin.plus(HEADER_BYTES);
             while place < end

@@ -7,12 +7,12 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use core::ops::Range;
 
-use super::{REPAIR_WRITE, RepairIo, RepairWrites, Repairs};
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
 use crate::io::{Disk, DiskError, DiskWrite, SegmentId, SegmentSource};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::log::Log;
 use crate::log::open::scan::{ScanPosition, Scanner};
+use crate::log::repair::{REPAIR_WRITE, RepairIo, RepairWrites};
 use crate::log::shards::memory_extent::LogPosition;
 
 impl<D: SegmentSource> Scanner<'_, D> {
@@ -39,38 +39,28 @@ impl<D: SegmentSource> Scanner<'_, D> {
     }
 }
 
-impl Repairs {
-    /// Returns whether zeros are being written after the end of the log. Batches wait, or zeros could overtake them.
-    #[inline]
-    pub(in crate::log) fn is_clearing(&self) -> bool {
-        matches!(&self.io, RepairIo::Writing(writes) if writes.is_after_end)
-    }
-}
-
 impl<D: Disk> Log<D> {
     /// Writes zeros over these positions if the batch `last` is still the last batch. Otherwise, and during another
     /// repair, the scrubber's next pass decides.
     pub(super) fn clear_unwritten(&mut self, places: Range<LogPosition>, last: u64) {
-        let block = self.head.block as u32;
+        let block = self.writer.head().block as u32;
         let offsets = places.start.offset.next_multiple_of(block)..places.end.offset.next_multiple_of(block);
-        let is_idle = self.head.sequence == last && self.is_flushed() && matches!(self.repairs.io, RepairIo::Idle);
+        let is_idle =
+            self.writer.head().sequence == last && self.is_flushed() && matches!(self.repairs.io, RepairIo::Idle);
         let segment = SegmentId(places.start.segment.into());
-        if !is_idle || offsets.is_empty() || segment.0 >= self.head.end {
+        if !is_idle || offsets.is_empty() || segment.0 >= self.writer.head().end {
             return;
         }
-        if self.pool.available() == 0 {
-            self.read_cache.evict();
-        }
-        let Some(mut chunk) = self.pool.acquire() else { return };
+        let Some(mut chunk) = self.read_cache.acquire(self.writer.pool()) else { return };
         chunk.spare_mut(0..offsets.len()).fill(0);
         let bytes = chunk.freeze(offsets.len());
         if self.disk.write(DiskWrite { sequence: REPAIR_WRITE, segment, offset: offsets.start.into(), bytes }).is_ok() {
+            self.writer.set_clearing(true);
             self.repairs.io = RepairIo::Writing(RepairWrites {
                 place: places.start,
                 whole: places.start..places.start,
                 queued: VecDeque::new(),
                 is_in_flight: true,
-                is_after_end: true,
                 restored: alloc::vec![format!("{} unused bytes that the device refused to read", offsets.len())],
             });
         }

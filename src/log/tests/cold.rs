@@ -280,7 +280,7 @@ fn a_flipped_bit_on_the_disk_is_an_error_or_harmless_and_never_wrong_data() {
     supersede(&mut log, 1, 2, 6, &numbered("instead", 0..3));
     let mut expected = of_term(1, &numbered("payload", 0..6));
     expected.extend(of_term(2, &numbered("instead", 0..3)));
-    let end = log.head.next.offset as usize;
+    let end = log.writer.head().next.offset as usize;
     assert!(end > 8000);
     let (mut harmless, mut found) = (0, 0);
     for at in (0..end).step_by(3) {
@@ -374,7 +374,7 @@ fn disk_extent_ends_with_its_segment() {
     let payloads: Vec<Vec<u8>> = (1..=300).map(|number| format_payload(number).into_bytes()).collect();
     append_each(&mut log, 1, 1, &payloads);
     log.evict_durable();
-    let segments = log.head.next.segment as usize + 1;
+    let segments = log.writer.head().next.segment as usize + 1;
     assert!(segments >= 4, "{segments}");
     assert_eq!(extent_counts(&log, 1), (segments, 0));
     assert_holds(log, &options(), 1, &of_term(1, &payloads));
@@ -388,7 +388,7 @@ fn large_batches_and_large_entries_are_found() {
     let (mut log, _) = Log::open(disk, pool.clone(), options()).unwrap();
     let mut expected = [Vec::new(), Vec::new(), Vec::new()];
     let mut number = 0u64;
-    while log.head.next.segment == 0 {
+    while log.writer.head().next.segment == 0 {
         let mut at = 0;
         while at < 1_900_000 {
             for (shard, expected) in [1, 4, 7].into_iter().zip(&mut expected) {
@@ -487,7 +487,7 @@ fn many_shards_that_read_at_once_share_their_reads() {
         read_bytes += log.disk().reads.iter().map(|read| read.len_bytes as u64).sum::<u64>();
         poll(&mut log);
     }
-    let passes = read_bytes / log.end_offset();
+    let passes = read_bytes / log.writer().end_offset();
     assert!((1..=3).contains(&passes), "the log was read {passes} times");
 }
 

@@ -35,7 +35,7 @@ fn damage_is_found_in_every_full_segment() {
 fn damaged_segment_is_overwritten_before_the_log_is_full() {
     let pool = BufferPool::new(4);
     let mut log = open(image_of(900, &pool), &pool).unwrap().0;
-    log.overwrite_damaged(SegmentId(1));
+    log.writer_mut().overwrite_damaged(SegmentId(1));
     let run = |log: &mut Log<MemDisk>| {
         for _ in 0..20 {
             poll(log);

@@ -84,7 +84,7 @@ fn open_shard_0(image: Image) -> Log<MemDisk> {
 /// Writes a base that has declared 4 streams, a declaration of 8 streams, and bundles of every form.
 fn write_bundled_sample() -> Vec<u8> {
     let mut log = open_shard_0(Image::default());
-    log.expect_bundles();
+    log.writer_mut().expect_bundles();
     let register = ControlRecord::Register { stream: ShardId(0) };
     let mut base = StreamBase { scanned: Index(40), last_used: Index(40), ..StreamBase::default() };
     let registry = base.registry.insert(Registry::default());
@@ -180,7 +180,7 @@ fn a_file_of_version_4_opens() {
 #[test]
 fn a_file_of_version_5_opens() {
     let mut log = open_shard_0(image(V5));
-    assert_eq!(log.written_format(), 5);
+    assert_eq!(log.writer().written_format(), 5);
     let registry = StreamBase::decode(log.shard(ShardId(0)).base_state()).unwrap().registry.unwrap();
     assert_eq!((registry.bundled_streams(), registry.floor(ShardId(0))), (4, Some(Stamp::ZERO)));
     while log.span(ShardId(0), Index(41), 1 << 20) == Span::Fetching {
@@ -216,7 +216,7 @@ fn replicated_bundle_raises_the_version_for_good() {
     let header = RecordHeader { shard: 1, term: 1, index: 1, kind: RecordKind::Data as u8, ..RecordHeader::default() };
     log.append_replicated(ShardId(1), &encode_record(RecordHeader { flags: FLAG_BUNDLE, ..header }, b"alone"));
     submit_and_poll(&mut log);
-    assert_eq!(open(close(log), &BufferPool::new(4)).unwrap().0.written_format(), 5);
+    assert_eq!(open(close(log), &BufferPool::new(4)).unwrap().0.writer().written_format(), 5);
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn lose(image: &mut Image, (segment, at): (u64, usize), loss: Loss) {
 /// Reports all damage to the log as the scrubber does, and lets it fetch its entries from `peer`.
 pub(super) fn scrub_and_repair(log: &mut Log<MemDisk>, peer: &Image) {
     let mut disk = MemDisk::with(log.disk().image.clone(), 512, SEGMENT_BYTES);
-    let durable = log.head.durable;
+    let durable = log.writer.head().durable;
     scrub(&mut disk, &BufferPool::new(1), &options(), durable, &mut |_| true, &mut |it| log.repair_found(it)).unwrap();
     for _ in 0..8 {
         repair(log, peer);
@@ -251,7 +251,7 @@ fn shard_that_may_have_lost_a_vote_stays_in_doubt_over_restarts() {
 fn lost_vote_does_not_go_to_the_candidate_of_an_earlier_term() {
     let pool = BufferPool::new(4);
     let mut log = open(voted_image(2, &pool), &pool).unwrap().0;
-    let at = log.head.next.offset as usize;
+    let at = log.writer.head().next.offset as usize;
     log.append_vote(SHARDS[0], vote(2, 3));
     submit_and_poll(&mut log);
     for _ in 0..3 {
@@ -302,7 +302,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
     let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
     log.write_last_proof().unwrap();
     poll(&mut log);
-    let closed = log.closing_mark();
+    let closed = log.writer().closing_mark();
     let mut image = close(log);
     let open_closed = |image: &Image, has_peers| {
         let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
@@ -326,7 +326,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
 fn torn_batch_in_the_next_segment_is_not_taken_for_its_lost_replacement() {
     let pool = BufferPool::new(4);
     let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
-    log.head.next = LogPosition { segment: 1, offset: 0 };
+    log.writer.skip_to(LogPosition { segment: 1, offset: 0 });
     append_durably(&mut log, 1, 1, b"torn");
     let mut image = close(log);
     image.flip_last(b"torn");
@@ -350,7 +350,7 @@ fn torn_batch_that_a_lost_write_brings_back_hides_no_later_entry() {
     for later_term in [1, 2] {
         let mut log = open(voted_image(2, &pool), &pool).unwrap().0;
         append_durably(&mut log, 4, 1, b"first");
-        let at = log.head.next.offset as usize;
+        let at = log.writer.head().next.offset as usize;
         append_durably(&mut log, 1, 1, &long);
         let mut image = close(log);
         image.0.get_mut(&0).unwrap()[at + 512..].fill(0);
@@ -381,10 +381,10 @@ fn torn_batch_that_a_lost_write_brings_back_hides_no_later_entry() {
 fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     let pool = BufferPool::new(4);
     let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
-    while log.head.next.segment == 0 {
+    while log.writer.head().next.segment == 0 {
         append_durably(&mut log, 1, 1, &[7; 2000]);
     }
-    let end = log.head.next.offset as usize;
+    let end = log.writer.head().next.offset as usize;
     log.append_vote(SHARDS[0], vote(2, 3));
     submit_and_poll(&mut log);
     // The index of the first segment omits the earlier vote.
@@ -392,7 +392,7 @@ fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     poll(&mut log);
     log.write_last_proof().unwrap();
     poll(&mut log);
-    let closed = log.closing_mark();
+    let closed = log.writer().closing_mark();
     let mut image = close(log);
     image.0.get_mut(&1).unwrap()[end..].fill(0);
     for mark in [closed, ClosingMark::default()] {
@@ -443,7 +443,7 @@ fn with_refused_end((segment, at): (u64, usize), pool: &BufferPool) -> (Log<MemD
     unreadable::fill(&mut log.disk_mut().image.0.get_mut(&segment).unwrap()[at..at + BLOCK]);
     assert!(matches!(end_of(&log.disk().image), LogEnd::Corrupt { .. }));
     let mut found = Vec::new();
-    let durable = log.head.durable;
+    let durable = log.writer.head().durable;
     scrub(log.disk_mut(), &BufferPool::new(1), &options(), durable, &mut |_| true, &mut |it| found.push(it)).unwrap();
     (log, found.remove(0))
 }
@@ -555,7 +555,7 @@ fn damaged_patch_is_no_loss_while_the_hole_has_its_entry() {
     const PAYLOAD: &[u8] = b"whole behind a lost header";
     let pool = BufferPool::new(12);
     let mut log = open(voted_image(4, &pool), &pool).unwrap().0;
-    let begin = log.head.next.offset as usize;
+    let begin = log.writer.head().next.offset as usize;
     append(&mut log, 1, 1, &[7; 600]);
     append_durably(&mut log, 1, 1, PAYLOAD);
     let finish = |mut log: Log<MemDisk>| {
@@ -586,7 +586,7 @@ fn damaged_patch_is_no_loss_while_the_hole_has_its_entry() {
 fn shard_in_a_missing_first_segment_is_not_salvaged_as_empty() {
     let pool = BufferPool::new(4);
     let mut log = open(voted_image(5, &pool), &pool).unwrap().0;
-    while log.head.next.segment == 0 {
+    while log.writer.head().next.segment == 0 {
         append_durably(&mut log, 4, 1, &[7; 2000]);
     }
     let mut image = close(log);

@@ -44,10 +44,10 @@ fn append_members(log: &mut Log<MemDisk>, term: u64, members: Members) {
 /// Returns the range of the first segment that these steps write.
 fn written_by(log: &mut Log<MemDisk>, steps: impl FnOnce(&mut Log<MemDisk>)) -> core::ops::Range<usize> {
     flush(log);
-    let begin = log.head.next.offset as usize;
+    let begin = log.writer.head().next.offset as usize;
     steps(log);
     flush(log);
-    begin..log.head.next.offset as usize
+    begin..log.writer.head().next.offset as usize
 }
 
 /// Closes the log with a proof, and zeroes a range of its first segment. Returns the image and the journal.
@@ -144,7 +144,7 @@ fn start_with_a_whole_log_adds_the_facts_that_the_journal_lacks() {
     append_members(&mut log, 1, voters(5));
     flush(&mut log);
     let (log, _) = open_with_journal(close(log), [&stale; 2]);
-    assert_eq!(log.journal_sketch(0).unwrap().members.len(), 1);
+    assert_eq!(log.writer.journal().sketch(0).unwrap().members.len(), 1);
 }
 
 #[test]

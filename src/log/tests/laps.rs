@@ -189,7 +189,7 @@ impl LapTest {
 
     fn vote(&mut self) {
         let shard = self.shard();
-        if self.log.room_for_vote().is_ok() {
+        if self.log.writer().room_for_vote().is_ok() {
             self.term = self.term.max(self.changes.len() as u64) + 1;
             let vote = vote(self.changes.len() as u64 + 1, 1);
             self.log.append_vote(ShardId(shard), vote);
@@ -200,7 +200,7 @@ impl LapTest {
     /// The shard begins where its leader's log does.
     fn restart(&mut self) {
         let shard = self.shard();
-        if self.log.room_for_vote().is_ok() {
+        if self.log.writer().room_for_vote().is_ok() {
             let committed = self.committed_in(shard);
             let last = self.log.last(ShardId(shard)).index.0.max(committed);
             let from = if self.random.chance(500_000) { committed } else { last };

@@ -43,7 +43,7 @@ fn log_that_has_lost_its_end_overwrites_no_whole_entry_of_its_last_batch() {
     append_durably(&mut log, SHARD.0, 3, &[7; 2000]);
     log.write_last_proof().unwrap();
     poll(&mut log);
-    let closed = log.closing_mark();
+    let closed = log.writer().closing_mark();
     let mut image = close(log);
     let lost_from = offset_of(&image, b"lost").unwrap();
     image.0.get_mut(&0).unwrap()[lost_from..].fill(0);
@@ -63,10 +63,10 @@ fn entry_behind_a_misplaced_batch_is_loose_although_that_batch_seems_to_go_on() 
     let pool = BufferPool::new(12);
     let mut log = voted_log(&pool);
     // Only batches from this version on have the log's id.
-    log.head.require_version(crate::log::format::batch::CIRCULAR_LOG);
+    log.writer.require_version(crate::log::format::batch::CIRCULAR_LOG);
     append_durably(&mut log, 1, 1, b"short");
     let [first, second, ..] = [PRECIOUS, b"later", b"proof", b"last"].map(|payload| {
-        let at = log.head.next.offset as usize;
+        let at = log.writer.head().next.offset as usize;
         append(&mut log, SHARD.0, 3, &[7; 600]);
         append_durably(&mut log, SHARD.0, 3, payload);
         at
@@ -96,7 +96,7 @@ fn repair_of_a_torn_batch_overwrites_no_entry_of_an_unlinked_shard() {
     let long = [b'x'; 3000];
     let mut log = voted_log(&pool);
     append_two_terms(&mut log);
-    let at = log.head.next.offset as usize;
+    let at = log.writer.head().next.offset as usize;
     append_durably(&mut log, 1, 1, &long);
     let mut torn = close(log);
     torn.0.get_mut(&0).unwrap()[at + 512..].fill(0);

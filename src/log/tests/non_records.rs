@@ -61,9 +61,9 @@ fn last_dropped_record_is_exact_although_later_records_exist() {
         let mut log = start(Image::default());
         append(&mut log, QUIET.0, 1, b"seen by every reader");
         append_empty(&mut log, RecordKind::Release, 1);
-        write_until(&mut log, |log| log.head.next.segment == 1);
+        write_until(&mut log, |log| log.writer.head().next.segment == 1);
         append_empty(&mut log, RecordKind::Noop, 0);
-        write_until(&mut log, |log| log.head.next.segment == 4);
+        write_until(&mut log, |log| log.writer.head().next.segment == 4);
         append(&mut log, QUIET.0, 1, b"later");
         commit(&mut log);
         for (first, last_record) in [(3, 1), (4, 1), (5, 4)] {
@@ -87,7 +87,7 @@ fn released_no_ops_before_the_first_record_stay_no_records_under_an_index() {
     append_empty(&mut log, RecordKind::Release, 2);
     log.set_released(QUIET, Index(2));
     append(&mut log, QUIET.0, 1, b"the first command");
-    write_until(&mut log, |log| log.head.next.segment == 3);
+    write_until(&mut log, |log| log.writer.head().next.segment == 3);
     let log = restart(&log);
     assert_eq!([2, 4].map(|through| log.shard(QUIET).last_record_through(Index(through)).0), [0, 4]);
 }
@@ -99,7 +99,7 @@ fn follower_learns_the_last_dropped_record_from_the_base() {
     append_empty(&mut leader, RecordKind::Noop, 0);
     write_until(&mut leader, |log| log.first(QUIET) == Index(3));
     let mut follower = start(Image::default());
-    let content = follower.check_base(leader.shard(QUIET).base(), QUIET, id(1, 2)).unwrap();
+    let content = follower.writer().check_base(leader.shard(QUIET).base(), QUIET, id(1, 2)).unwrap();
     follower.restart_after(QUIET, id(1, 2), content);
     commit(&mut follower);
     assert_eq!(follower.shard(QUIET).last_dropped_record(), Index(1));
@@ -128,7 +128,7 @@ fn oldest_entries_are_kept_from_a_stored_state_on_until_it_is_released() {
     append_state_part(&mut log);
     append_empty(&mut log, RecordKind::Release, 1);
     append(&mut log, QUIET.0, 1, b"a later command");
-    write_until(&mut log, |log| log.head.next.segment == 3);
+    write_until(&mut log, |log| log.writer.head().next.segment == 3);
     let mut log = restart(&log);
     assert!(log.shard(QUIET).holds_state(), "the segment's index says so");
     write_until(&mut log, |_| false);
@@ -162,9 +162,9 @@ fn full_log_accepts_a_state_only_if_all_its_parts_fit() {
 #[cfg(feature = "node")]
 fn state_is_found_under_the_indexes_of_an_earlier_release() {
     let mut log = start(Image::default());
-    log.write_earlier_indexes();
+    log.writer_mut().write_earlier_indexes();
     append_state_part(&mut log);
-    write_until(&mut log, |log| log.head.next.segment == 3);
+    write_until(&mut log, |log| log.writer.head().next.segment == 3);
     let mut log = restart(&log);
     assert!(log.shard(QUIET).holds_state());
     write_until(&mut log, |_| false);
@@ -178,7 +178,7 @@ fn machine_keeps_to_its_share_while_the_next_state_of_another_machine_is_missing
     append_state_part(&mut log);
     log.append(NewEntry { session: STATE_SESSION, flags: FLAG_MORE, ..new_entry(1, id(1, 1), b"part") }, b"part");
     write_until(&mut log, |log| log.exceeds_share(ShardId(1)));
-    assert!(4 * log.shards.logs[0].need.bytes < log.head.limit_bytes());
+    assert!(4 * log.shards.logs[0].need.bytes < log.writer.head().limit_bytes());
     log.set_charter(QUIET, Charter { purpose: Purpose::Machine, ..Charter::default() });
     log.set_released(QUIET, Index(1));
     append(&mut log, QUIET.0, 1, b"a released command");

@@ -5,7 +5,7 @@ use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::salvage::SalvagedLog;
 use crate::log::shards::chain::ChainMeans;
 use crate::log::verify::{LogEnd, verify};
-use crate::log::write::rewrite::StagedRun;
+use crate::log::write::copies::StagedCopies;
 
 const SHARD: ShardId = ShardId(1);
 const PAYLOAD: &[u8] = b"the patched entry";
@@ -23,9 +23,11 @@ fn log_of(terms: &[u64], pool: &BufferPool) -> Log<MemDisk> {
 /// Appends a patch with the second entry of term 1, and closes the log.
 fn close_with_patch(mut log: Log<MemDisk>, pool: &BufferPool) -> Image {
     let peer = log_of(&[1, 1], pool);
-    let mut pieces = vec![&[0; RECORD_HEADER_BYTES][..]];
+    let mut pieces = Vec::new();
     peer.pieces(SHARD, Index(2), 1, &mut pieces);
-    log.append_runs(&pieces.concat(), &[StagedRun { shard: 0, count: 1, last: Index(2) }]);
+    let mut staged = StagedCopies::default();
+    staged.add(0, Index(2), 1, &pieces);
+    log.writer.append_copies(&mut log.disk, &log.shards, &staged);
     submit_and_poll(&mut log);
     log.write_last_proof().unwrap();
     poll(&mut log);
@@ -124,10 +126,11 @@ fn entry_that_is_read_in_its_first_place_again_survives_a_restart() {
     }
     append_durably(&mut log, SHARD.0, 1, PAYLOAD);
     log.shards.logs[0].committed = Index(1);
-    let mut pieces = vec![&[0; RECORD_HEADER_BYTES][..]];
+    let mut pieces = Vec::new();
     log.pieces(SHARD, Index(1), 1, &mut pieces);
-    let staged = pieces.concat();
-    let (_, patch) = log.append_runs(&staged, &[StagedRun { shard: 0, count: 1, last: Index(1) }])[0];
+    let mut staged = StagedCopies::default();
+    staged.add(0, Index(1), 1, &pieces);
+    let (_, patch) = log.writer.append_copies(&mut log.disk, &log.shards, &staged)[0];
     for _ in 0..3 {
         append_durably(&mut log, 4, 1, b"proof");
     }

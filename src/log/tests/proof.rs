@@ -19,7 +19,7 @@ fn flushed_log(pool: &BufferPool) -> Log<MemDisk> {
 
 fn image_of_closed(mut log: Log<MemDisk>) -> Image {
     poll(&mut log);
-    assert!(log.is_proven());
+    assert!(log.writer().is_proven());
     log.disk().image.clone()
 }
 
@@ -91,7 +91,7 @@ fn full_log_is_proven_once_in_the_room_for_votes() {
     let pool = BufferPool::new(4);
     let options = LogOptions { segments_max: 1, ..options() };
     let (mut log, _) = Log::open(MemDisk::new(512, SEGMENT_BYTES), pool, options).unwrap();
-    while log.room_for_release().is_ok() {
+    while log.writer().room_for_release().is_ok() {
         let last = append_durably(&mut log, 4, 1, b"");
         log.set_committed(ShardId(4), last.index);
     }
@@ -100,6 +100,6 @@ fn full_log_is_proven_once_in_the_room_for_votes() {
         log.write_last_proof().unwrap();
         poll(&mut log);
     }
-    assert!(log.is_proven());
+    assert!(log.writer().is_proven());
     assert_eq!(log.metrics().writes, writes + 1);
 }

@@ -41,7 +41,7 @@ fn first_segment(log: &Log<MemDisk>) -> u64 {
 }
 
 fn last_segment(log: &Log<MemDisk>) -> u64 {
-    u64::from(log.head.next.segment)
+    u64::from(log.writer.head().next.segment)
 }
 
 /// Returns a log whose first segment is full.
@@ -171,9 +171,9 @@ fn index_does_not_commit_superseded_entries() {
 fn overwritten_segment_gets_no_index() {
     let pool = BufferPool::new(8);
     let (mut log, _) = start(Image::default(), &pool, circular(2)).unwrap();
-    while log.head.next.segment == 0 {
+    while log.writer.head().next.segment == 0 {
         append(&mut log, 1, 1, &[1; 2000]);
-        if log.head.next.segment == 0 {
+        if log.writer.head().next.segment == 0 {
             submit_and_poll(&mut log);
         }
     }
@@ -234,7 +234,7 @@ fn full_log_continues(shards: u32, votes: bool) {
         }
         submit_and_poll(&mut log);
     }
-    while votes && log.room_for_vote().is_ok() {
+    while votes && log.writer().room_for_vote().is_ok() {
         log.append_vote(ShardId(1), vote(2, 1));
         submit_and_poll(&mut log);
     }
@@ -341,7 +341,7 @@ fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
         advance(&mut log, |log| first_segment(log) == first && log.is_flushed());
         log.write_last_proof().unwrap();
         poll(&mut log);
-        let closed = if has_mark { log.closing_mark() } else { ClosingMark::default() };
+        let closed = if has_mark { log.writer().closing_mark() } else { ClosingMark::default() };
         let newest = last_segment(&log);
         let mut image = close(log);
         image.0.get_mut(&newest).unwrap().fill(0);

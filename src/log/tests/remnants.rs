@@ -98,7 +98,7 @@ fn torn_batch_that_returns_before_a_hole_does_not_keep_the_log_from_opening() {
     let pool = BufferPool::new(4);
     let torn = image_with_torn_write(&[], &pool);
     let mut log = open(torn.clone(), &pool).unwrap().0;
-    let at = log.head.next.offset as usize;
+    let at = log.writer.head().next.offset as usize;
     for _ in 0..6 {
         append_durably(&mut log, 1, 1, b"short");
     }
@@ -119,7 +119,7 @@ fn repair_sees_a_later_batch_under_the_last_bytes_of_a_torn_batch() {
     append_durably(&mut log, 1, 1, b"first");
     let mut log = open(close(log), &pool).unwrap().0;
     append_durably(&mut log, 1, 1, b"of a later process");
-    let identity = log.head.identity;
+    let identity = log.writer.head().identity;
     let bytes = &close(log).0[&0];
     let first = BatchHeader::sealed(bytes).unwrap();
     for overlap_bytes in (0..=512).step_by(8) {

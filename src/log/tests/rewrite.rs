@@ -65,8 +65,8 @@ fn consume(log: &mut Log<MemDisk>) -> bool {
 
 /// Consumes this many segments. Each gets its index.
 fn consume_segments(log: &mut Log<MemDisk>, segments: u64) {
-    let goal = u64::from(log.head.next.segment) + segments;
-    while u64::from(log.head.next.segment) < goal {
+    let goal = u64::from(log.writer.head().next.segment) + segments;
+    while u64::from(log.writer.head().next.segment) < goal {
         assert!(consume(log), "{:?}", log.usage());
         log.evict_durable();
     }
@@ -149,7 +149,7 @@ fn log_without_garbage_rewrites_nothing_and_keeps_its_version() {
     while await_room(&mut log) {
         append_quiet(&mut log, 1920);
     }
-    assert_eq!((log.metrics().rewritten_bytes, log.head.version), (0, 1));
+    assert_eq!((log.metrics().rewritten_bytes, log.writer.head().version), (0, 1));
 }
 
 #[test]
@@ -158,12 +158,12 @@ fn log_fills_until_it_may_raise_its_version() {
     log.review_space(false);
     let entry = append_quiet(&mut log, 100);
     while consume(&mut log) {}
-    assert_eq!(log.head.version, 1);
+    assert_eq!(log.writer.head().version, 1);
     log.review_space(true);
     consume_segments(&mut log, 2);
     log.review_space(false);
     consume_segments(&mut log, 2 * SEGMENTS);
-    assert_eq!((log.head.version, read_all(&mut log, QUIET.0, 1 << 20)), (3, vec![entry]));
+    assert_eq!((log.writer.head().version, read_all(&mut log, QUIET.0, 1 << 20)), (3, vec![entry]));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn rewrite_of_long_entries_ends_or_leaves_room_for_a_snapshot() {
             await_room(&mut log);
         }
         assert_eq!(log.room_for_snapshot(1000), Ok(()), "{len_bytes} bytes, then {short_entries} short entries");
-        freed += usize::from(log.head.needed > 0);
+        freed += usize::from(log.writer.head().needed > 0);
         blocked += usize::from(!log.can_rewrite());
     }
     assert!(freed > 0 && blocked > 0, "{freed} logs have freed a segment, and {blocked} could not");
@@ -244,7 +244,7 @@ fn full_log_patches_the_committed_entry_that_its_lane_waits_for() {
     append_durably(&mut log, QUIET.0, 1, b"awaited");
     // A start finds the commit index in a vote, before the lane has read anything.
     log.shards.logs[1].committed = Index(1);
-    while log.head.allowed_room(0).leaves(0, crate::log::space::room::PATCH_EIGHTHS) {
+    while log.writer.head().allowed_room(0).leaves(0, crate::log::space::room::PATCH_EIGHTHS) {
         append_durably(&mut log, BUSY.0, 1, &[7; 1900]);
         turn(&mut log);
     }

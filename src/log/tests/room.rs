@@ -36,7 +36,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
     assert_eq!(log.room_for(1000), Err(NoRoom::Full));
     assert_eq!(log.room_for_replicated(&of_kind(RecordKind::Noop, 1)), Ok(()), "a leader's no-op is still accepted");
     for term in 2..8 {
-        assert_eq!(log.room_for_vote(), Ok(()));
+        assert_eq!(log.writer().room_for_vote(), Ok(()));
         log.append_vote(ShardId(1), vote(term, 2));
         assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
     }
@@ -114,7 +114,7 @@ fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
     // The log still serves reads and accepts votes and no-ops.
     let full = log.last(ShardId(1));
     assert_eq!(read_all(&mut log, 1, 1 << 20).len() as u64, full.index.0);
-    assert_eq!(log.room_for_vote(), Ok(()));
+    assert_eq!(log.writer().room_for_vote(), Ok(()));
     log.append_vote(ShardId(1), vote(2, 2));
     assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(2, 2))]);
     let noop = id(3, full.index.0 + 1);

@@ -207,7 +207,7 @@ fn payload_checksum_is_checked_on_the_copy() {
         let reserved = log
             .reserve(b"its shard leads no more"[..].into(), record::payload_crc(b"its shard leads no more"))
             .unwrap();
-        log.cancel_reserved(reserved);
+        log.writer_mut().cancel_reserved(reserved);
         append(&mut log, 1, 1, b"short");
         assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(1, 2 * round))]);
     }
@@ -254,7 +254,7 @@ fn the_next_segment_not_being_ready_is_busy_and_not_full() {
         submit_and_poll(&mut log);
     }
     assert_eq!(log.room_for(1000), Err(NoRoom::Busy));
-    assert_eq!(log.room_for_vote(), Ok(()));
+    assert_eq!(log.writer().room_for_vote(), Ok(()));
     log.disk_mut().prepares = true;
     poll(&mut log);
     assert_eq!(log.room_for(1000), Ok(()));

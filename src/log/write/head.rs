@@ -1,11 +1,14 @@
 //! End of a log: its existing segments, the room that is left, and the last batch of the chain.
 
+use alloc::format;
+
 use crate::io::{Disk, DiskError, SegmentId};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES, WRITES_IN_FLIGHT_MAX};
 use crate::log::events::NoRoom;
-use crate::log::format::batch;
+use crate::log::format::batch::{self, HEADER_BYTES};
 use crate::log::format::index::index_offset;
-use crate::log::format::record::{self, RecordKind};
+use crate::log::format::members::NAMED_MEMBERS_BYTES;
+use crate::log::format::record::{self, RecordKind, WRITER_BASE_BYTES};
 use crate::log::identity::LogIdentity;
 use crate::log::open::recovery::RecoveredLog;
 use crate::log::options::LogOptions;
@@ -13,7 +16,6 @@ use crate::log::shards::memory_extent::LogPosition;
 use crate::log::space::needed::LogLengths;
 use crate::log::space::retention::Reclaim;
 use crate::log::space::room::FreeRoom;
-use crate::log::write::reclaim::copies_bytes;
 
 /// Bytes kept free at a chunk's end for votes and no-ops while writes hold all other chunks.
 pub(in crate::log) const CHUNK_RESERVE_BYTES: usize = 2 * WRITES_IN_FLIGHT_MAX * BLOCK_BYTES_MAX;
@@ -29,6 +31,22 @@ const LONG_BATCH_BYTES: usize = 16 << 10;
 
 /// Divisor for the part of a log that leaders leave free: an eighth.
 const LEADER_RESERVE: u64 = 8;
+
+/// The number of segments after which a log fails. Segment numbers have 32 bits and never return, and the numbers above
+/// this one leave room for sums. A new disk begins at 0.
+const SEGMENT_NUMBERS: u64 = (1 << 32) - 16;
+
+/// The number of segments from which on the operator is asked to replace the disk.
+const WORN_SEGMENTS: u64 = SEGMENT_NUMBERS / 8 * 7;
+
+/// Maximum number of shards whose votes and bases are appended in one turn.
+pub(in crate::log) const COPIES_PER_TURN: usize = 64;
+
+/// Bytes of a vote, and of a base with members and without the state of a stream.
+pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + WRITER_BASE_BYTES;
+
+/// Length of the copied entries in one write, unless a single entry is longer.
+const COPIES_WRITE_BYTES: u64 = 256 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::log) enum Priority {
@@ -105,7 +123,7 @@ pub(in crate::log) struct WriteHead {
 }
 
 impl WriteHead {
-    pub(in crate::log) fn new(
+    pub(super) fn new(
         disk: &impl Disk,
         options: &LogOptions,
         recovered: &RecoveredLog,
@@ -157,7 +175,7 @@ impl WriteHead {
     }
 
     /// Requests another segment if the log needs one. Requests one at a time, in order.
-    pub(in crate::log) fn create_segments(&mut self, disk: &mut impl Disk) {
+    pub(super) fn create_segments(&mut self, disk: &mut impl Disk) {
         let is_due = self.preallocate || self.needs_segment() || self.no_space.is_some();
         let is_wanted = is_due && !self.has_all_segments();
         if !self.is_creating && (is_wanted || !self.has_segment()) {
@@ -175,7 +193,7 @@ impl WriteHead {
     }
 
     /// Makes the oldest segment the newest one, or deletes it if the log has too many.
-    pub(in crate::log) fn overwrite_oldest(&mut self, disk: &mut impl Disk) {
+    pub(super) fn overwrite_oldest(&mut self, disk: &mut impl Disk) {
         assert!(
             self.is_oldest_due() && self.first < u64::from(self.begins_with),
             "the log begins with a later segment"
@@ -194,7 +212,7 @@ impl WriteHead {
     }
 
     /// Deletes segments that were created in advance, as long as the log has too many.
-    pub(in crate::log) fn discard_unused(&mut self, disk: &mut impl Disk) {
+    pub(super) fn discard_unused(&mut self, disk: &mut impl Disk) {
         while self.has_surplus() && !self.is_creating && self.end > u64::from(self.next.segment) + 2 {
             self.end -= 1;
             disk.discard_segment(SegmentId(self.end));
@@ -226,7 +244,7 @@ impl WriteHead {
         self.durable + 1 >= self.segment_sequence
     }
 
-    pub(in crate::log) fn segment_created(&mut self, segment: SegmentId, disk: &mut impl Disk) {
+    pub(super) fn segment_created(&mut self, segment: SegmentId, disk: &mut impl Disk) {
         assert!(self.is_creating && segment.0 == self.end, "a disk creates the segment that was requested");
         // An overwritten segment does not show that there is space again.
         if !self.is_overwriting || self.segments_fitting.is_none() {
@@ -238,7 +256,7 @@ impl WriteHead {
     }
 
     /// Notes that the disk has no space for the requested segment. The disk keeps trying to create it.
-    pub(in crate::log) fn segment_delayed(&mut self, segment: SegmentId, error: DiskError) {
+    pub(super) fn segment_delayed(&mut self, segment: SegmentId, error: DiskError) {
         assert!(self.is_creating && segment.0 == self.end, "a disk reports on the segment that was requested");
         self.no_space = Some(error);
         if self.can_discard && !self.is_overwriting {
@@ -393,8 +411,33 @@ impl WriteHead {
         self.total_bytes() - self.followers_bytes(self.total_bytes())
     }
 
+    /// Returns whether the log has used most of its segment numbers.
+    pub(in crate::log) fn is_worn(&self) -> bool {
+        self.end > WORN_SEGMENTS
+    }
+
+    /// Returns an error if the log has created a segment beyond its last number.
+    pub(in crate::log) fn check_segment_numbers(&self) -> Result<(), DiskError> {
+        if self.end <= SEGMENT_NUMBERS {
+            return Ok(());
+        }
+        Err(DiskError {
+            operation: "begin another segment".into(),
+            location: format!("segment {}", self.end - 1),
+            cause: "the log has used all its segment numbers. Its entries are whole. Give this node an empty data \
+                    directory with `plimsoll members replace`"
+                .into(),
+            no_space: false,
+        })
+    }
+
+    /// Returns the length of the copied entries in one write, unless a single entry is longer.
+    pub(in crate::log) fn copies_write_bytes(&self) -> usize {
+        COPIES_WRITE_BYTES.min(self.segment_bytes / 16) as usize
+    }
+
     /// Gives new batches at least this format version.
-    pub(in crate::log) fn require_version(&mut self, version: u8) {
+    pub(super) fn require_version(&mut self, version: u8) {
         self.version = self.version.max(version);
     }
 
@@ -414,4 +457,12 @@ pub(in crate::log) fn vote_reserve_bytes(segment_bytes: u64) -> u64 {
 #[cfg(feature = "node")]
 pub(in crate::log) fn followers_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
     (log_bytes / LEADER_RESERVE).max((segment_bytes + VOTE_RESERVE_BYTES + (1 << 20)).min(log_bytes / 8 * 3))
+}
+
+/// Returns the maximum length in bytes of the batches with copies of all shards' votes and bases. `state_bytes` is that
+/// of the payloads of all bases.
+fn copies_bytes(shards: usize, state_bytes: usize, block: usize) -> u64 {
+    let turn_bytes = HEADER_BYTES + shards.min(COPIES_PER_TURN) * COPY_BYTES;
+    // A batch that was open before may take another block.
+    (block + state_bytes + shards.div_ceil(COPIES_PER_TURN) * turn_bytes.next_multiple_of(block)) as u64
 }

@@ -1,15 +1,19 @@
 //! Writes to a log: appends batches, makes them durable, and frees the oldest segment.
 
 pub(super) mod append;
+pub(super) mod batch_writer;
+pub(super) mod copies;
 pub(super) mod head;
-pub(super) mod in_flight;
+mod in_flight;
 pub(super) mod needed;
-mod numbers;
-pub(super) mod proof;
+mod proof;
+mod queries;
+pub(super) mod recent_batches;
 pub(super) mod reclaim;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) mod restore;
 pub(super) mod rewrite;
 pub(super) mod room;
 mod room_facts;
-pub(super) mod window;
+mod segments;
+mod window;

@@ -2,8 +2,7 @@
 
 use crate::io::Disk;
 use crate::log::Log;
-use crate::log::format::batch::{BUNDLED_LOG, NUMBERED_LOG};
-use crate::log::format::record::{FLAG_BUNDLE, RecordHeader};
+use crate::log::format::record::{RecordHeader, RecordKind};
 use crate::log::shards::ShardLog;
 use crate::log::space::retention::RetentionEvent;
 use crate::log::space::room::is_oversized;
@@ -104,24 +103,22 @@ impl<D: Disk> Log<D> {
         let droppable = log.retention.droppable();
         log.retention.update(event, log.before.index);
         if log.retention.droppable() < droppable {
-            self.head.needed = self.head.first as u32;
+            self.writer.keep_from(self.writer.head().first as u32);
             self.reclaim.search_again();
         }
         self.needed.is_stale = true;
         self.update_state_room(position);
     }
 
-    /// Notes an appended entry.
+    /// Notes an appended entry. A release counts at once, because its leader has checked that its entries are committed.
     #[inline]
-    pub(super) fn note_appended(&mut self, position: usize, header: &RecordHeader) {
+    pub(in crate::log) fn note_appended(&mut self, position: usize, header: &RecordHeader) {
         self.shards.logs[position].note_entry(header);
-        if header.is_numbered() {
-            self.head.require_version(NUMBERED_LOG);
-        }
-        if header.flags & FLAG_BUNDLE != 0 {
-            self.head.require_version(BUNDLED_LOG);
-        }
         self.update_state_room(position);
+        if header.kind() == Some(RecordKind::Release) {
+            let retention = &mut self.shards.logs[position].retention;
+            retention.released = retention.released.max(Index(header.serial));
+        }
     }
 
     /// Computes the room for the next state of the shard's machine again, if the shard has a state or had one.
@@ -142,32 +139,19 @@ impl<D: Disk> Log<D> {
         log.need.is_counted = is_machine;
         let counted_bytes = log.count_needed();
         let needed_bytes = if holds_state { counted_bytes } else { 0 };
-        let room_bytes = log.retention.state_room_bytes(needed_bytes, self.head.total_bytes());
+        let room_bytes = log.retention.state_room_bytes(needed_bytes, self.writer.head().total_bytes());
         self.needed.states_bytes = self.needed.states_bytes - log.need.state_room_bytes + room_bytes;
         log.need.state_room_bytes = room_bytes;
         let oversized_bytes =
-            if is_oversized(needed_bytes, room_bytes, self.head.limit_bytes()) { room_bytes } else { 0 };
+            if is_oversized(needed_bytes, room_bytes, self.writer.head().limit_bytes()) { room_bytes } else { 0 };
         self.needed.oversized_bytes = self.needed.oversized_bytes - log.need.oversized_bytes + oversized_bytes;
         log.need.oversized_bytes = oversized_bytes;
-    }
-
-    /// Reports that the log holds shard 0 of a cluster with bundles. Call it after each opening. The log then has their
-    /// version at once, because a base or a patch may bring bundles before any append does.
-    pub(crate) fn expect_bundles(&mut self) {
-        self.head.has_bundles = true;
-        self.head.require_version(BUNDLED_LOG);
-    }
-
-    /// Returns whether any shard of the log may have a writer. A cluster with bundles has no writers.
-    #[inline]
-    pub(crate) fn has_writers(&self) -> bool {
-        self.head.version >= NUMBERED_LOG && !self.head.has_bundles
     }
 
     /// Returns whether the shard needs an entry after which about a quarter of the log was written.
     pub fn pins_old_segment(&self, shard: ShardId) -> bool {
         let log = &self.shards.logs[self.shards.position_of(shard)];
-        let old = self.head.next.segment.checked_sub(self.head.segments_allowed().div_ceil(4) as u32);
+        let old = self.writer.head().next.segment.checked_sub(self.writer.head().segments_allowed().div_ceil(4) as u32);
         old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.retention.droppable() < last.index)
     }
 
@@ -192,7 +176,7 @@ impl<D: Disk> Log<D> {
         {
             self.needed.blamed = oldest;
         }
-        let open_bytes = self.open_batch.as_ref().map_or(0, |open| open.len_bytes as u64);
-        self.needed.set_count(bytes, open_bytes, &self.head.lengths());
+        let open_bytes = self.writer.open_batch().map_or(0, |(_, len_bytes)| len_bytes as u64);
+        self.needed.set_count(bytes, open_bytes, &self.writer.head().lengths());
     }
 }

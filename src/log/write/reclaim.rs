@@ -13,23 +13,12 @@
 
 use alloc::vec::Vec;
 
-use crate::io::{Disk, SegmentId};
-use crate::limits::RECORD_HEADER_BYTES;
+use crate::io::Disk;
+use crate::log::Log;
 use crate::log::events::LogEvent;
-use crate::log::format::batch::HEADER_BYTES;
-use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES};
-use crate::log::format::record::{self, RecordError, WRITER_BASE_BYTES};
 use crate::log::shards::ShardLog;
-use crate::log::space::retention::Reclaim;
-use crate::log::write::head::Priority;
-use crate::log::{Health, Log};
-use crate::types::{ClusterId, EntryId, Index, ShardId, Vote};
-
-/// Maximum number of shards whose votes and bases are appended in one turn.
-pub(in crate::log) const COPIES_PER_TURN: usize = 64;
-
-/// Bytes of a vote, and of a base with members and without the state of a stream.
-pub(in crate::log) const COPY_BYTES: usize = 2 * RECORD_HEADER_BYTES + NAMED_MEMBERS_BYTES + WRITER_BASE_BYTES;
+use crate::log::write::head::{COPIES_PER_TURN, COPY_BYTES, Priority};
+use crate::types::{Index, ShardId, Vote};
 
 /// Maximum number of shards that are checked for needed entries in one turn.
 const CHECKS_PER_TURN: usize = 1024;
@@ -55,26 +44,6 @@ impl ReclaimProgress {
 }
 
 impl<D: Disk> Log<D> {
-    /// Overwrites the segments up to this one as soon as none of their entries is needed, because it is damaged.
-    pub fn overwrite_damaged(&mut self, segment: SegmentId) {
-        self.head.sound_from = self.head.sound_from.max(segment.0 + 1);
-    }
-
-    /// Returns which entries the log may drop.
-    pub fn reclaim(&self) -> Reclaim {
-        self.head.reclaim
-    }
-
-    /// Checks a base that a leader has sent. Returns its content.
-    pub fn check_base<'a>(
-        &self,
-        base: &'a [u8],
-        shard: ShardId,
-        before: EntryId,
-    ) -> Result<BaseContent<'a>, RecordError> {
-        record::check_base(base, ClusterId(self.head.identity.cluster), shard, before)
-    }
-
     /// Takes the next step towards overwriting the oldest segment, if the log needs it. Call it once per turn.
     /// `state_of` appends what the lane must know of a shard's entries that may be dropped.
     pub fn reclaim_segment(
@@ -93,13 +62,13 @@ impl<D: Disk> Log<D> {
         sink: &mut impl FnMut(LogEvent),
     ) {
         // A shard that is not linked yet may need any segment.
-        if !matches!(self.health, Health::Good) || self.doubts.has_unlinked() {
+        if self.writer.has_failed() || self.doubts.has_unlinked() {
             return;
         }
         self.drop_unreadable(state_of, sink);
         self.update_needed();
-        self.head.discard_unused(&mut self.disk);
-        let head = &self.head;
+        self.writer.discard_unused(&mut self.disk);
+        let head = self.writer.head();
         if !head.is_oldest_due() || u64::from(head.needed) <= head.first {
             return;
         }
@@ -108,13 +77,13 @@ impl<D: Disk> Log<D> {
             self.copy_bases(oldest, state_of, sink);
         }
         if let Some(sequence) = self.reclaim.last_base
-            && self.head.durable >= sequence
+            && self.writer.head().durable >= sequence
             && !self.read_cache.is_reading(oldest)
-            && !self.indexes.is_writing(oldest)
+            && !self.writer.indexes().is_writing(oldest)
             && !self.repairs.is_using(oldest)
         {
             self.reclaim.last_base = None;
-            self.head.overwrite_oldest(&mut self.disk);
+            self.writer.overwrite_oldest(&mut self.disk);
         }
     }
 
@@ -134,7 +103,7 @@ impl<D: Disk> Log<D> {
         let ReclaimProgress { pinned_by, next_check, .. } = &mut self.reclaim;
         let logs = &self.shards.logs;
         let mut checks = 0;
-        while self.head.needed < self.head.next.segment {
+        while self.writer.head().needed < self.writer.head().next.segment {
             if let Some((shard, last)) = pinned_by
                 && logs[*shard].retention.droppable() < *last
             {
@@ -143,7 +112,8 @@ impl<D: Disk> Log<D> {
                     return;
                 }
                 // The entry may have been superseded since.
-                let now = logs[*shard].last_through_segment(self.head.needed).map_or(Index::ZERO, |last| last.index);
+                let now =
+                    logs[*shard].last_through_segment(self.writer.head().needed).map_or(Index::ZERO, |last| last.index);
                 *last = now.min(*last);
                 if logs[*shard].retention.droppable() < *last {
                     return;
@@ -155,10 +125,10 @@ impl<D: Disk> Log<D> {
             *pinned_by = None;
             let Some(log) = logs.get(*next_check) else {
                 *next_check = 0;
-                self.head.needed += 1;
+                self.writer.keep_from(self.writer.head().needed + 1);
                 continue;
             };
-            let last = log.last_through_segment(self.head.needed);
+            let last = log.last_through_segment(self.writer.head().needed);
             *pinned_by =
                 last.map(|last| (*next_check, last.index)).filter(|(_, last)| log.retention.droppable() < *last);
             *next_check += 1;
@@ -175,7 +145,7 @@ impl<D: Disk> Log<D> {
     ) {
         let mut copies = 0;
         let mut state = Vec::new();
-        self.indexes.forget_through(oldest);
+        self.writer.forget_indexes(oldest);
         while self.reclaim.next_copy < self.shards.logs.len() {
             let position = self.reclaim.next_copy;
             let log = &mut self.shards.logs[position];
@@ -186,7 +156,9 @@ impl<D: Disk> Log<D> {
             if needs_base {
                 state_of(log.shard, log.last_droppable(), &mut state);
             }
-            if copies == COPIES_PER_TURN || !self.has_room_for_copies(COPY_BYTES + state.len()) {
+            if copies == COPIES_PER_TURN
+                || self.writer.find_placement(COPY_BYTES + state.len(), Priority::Copy).is_err()
+            {
                 return;
             }
             self.reclaim.next_copy += 1;
@@ -198,29 +170,21 @@ impl<D: Disk> Log<D> {
                 sink(LogEvent::Dropped(log.shard, before));
             }
             if needs_base {
-                self.append_base(position, &state, Priority::Copy);
+                self.writer.append_base(&mut self.disk, &mut self.shards, position, &state, Priority::Copy);
             }
             if has_lost_vote {
-                self.append_vote_again(position, Priority::Copy);
+                self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::Copy);
             }
             copies += usize::from(needs_base || has_lost_vote);
         }
-        if self.open_batch.is_none() {
+        if self.writer.open_batch().is_none() {
             // Only a batch can say where the log begins.
             let state = self.shards.logs[0].base_state().to_vec();
-            self.append_base(0, &state, Priority::Copy);
+            self.writer.append_base(&mut self.disk, &mut self.shards, 0, &state, Priority::Copy);
         }
-        let Some(open) = &self.open_batch else { return };
-        self.reclaim.last_base = Some(open.sequence);
+        let Some((sequence, _)) = self.writer.open_batch() else { return };
+        self.reclaim.last_base = Some(sequence);
         self.reclaim.next_copy = 0;
-        self.head.begins_with = oldest + 1;
+        self.writer.give_up_oldest();
     }
-}
-
-/// Returns the maximum length in bytes of the batches with copies of all shards' votes and bases. `state_bytes` is that
-/// of the payloads of all bases.
-pub(in crate::log) fn copies_bytes(shards: usize, state_bytes: usize, block: usize) -> u64 {
-    let turn_bytes = HEADER_BYTES + shards.min(COPIES_PER_TURN) * COPY_BYTES;
-    // A batch that was open before may take another block.
-    (block + state_bytes + shards.div_ceil(COPIES_PER_TURN) * turn_bytes.next_multiple_of(block)) as u64
 }

@@ -73,7 +73,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
             let released = last_released(open(shard)?.pieces)?;
             let ShardCopy { before, state, pieces } = open(shard)?;
             if before != EntryId::default() {
-                self.await_room(|log| log.room_for_base(state.len()))?;
+                self.await_room(|log| log.writer().room_for_base(state.len()))?;
                 self.log.restart_after(shard, before, BaseContent { members: None, state: &state });
             }
             self.write_entries(shard, pieces, released)?;
@@ -116,7 +116,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
         if self.log.shard(shard).members().is_some() {
             self.append_members(shard)?;
         }
-        self.await_room(Log::room_for_vote)?;
+        self.await_room(|log| log.writer().room_for_vote())?;
         // No entry may have a higher term than the vote.
         self.log.append_vote(shard, Vote { term: self.log.last(shard).term, candidate: None });
         Ok(())
@@ -124,7 +124,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
 
     /// Appends an entry that names the new cluster's members instead of the old ones. All nodes get the same entry.
     fn append_members(&mut self, shard: ShardId) -> Result<(), RestoreFailure> {
-        self.await_room(Log::room_for_members)?;
+        self.await_room(|log| log.writer().room_for_members())?;
         let payload = bytemuck::bytes_of(&self.members);
         let last = self.log.last(shard);
         let entry = NewEntry {

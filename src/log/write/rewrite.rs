@@ -14,22 +14,17 @@ use alloc::vec::Vec;
 
 use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::log::Log;
 use crate::log::events::{LogEvent, NoRoom};
 use crate::log::format::batch::REWRITTEN_LOG;
 use crate::log::format::index::index_offset;
-use crate::log::format::record::{self, RecordHeader};
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
-use crate::log::shards::rewritten::push_copy;
-use crate::log::write::append::Placement;
-use crate::log::write::head::Priority;
-use crate::log::write::reclaim::{COPIES_PER_TURN, COPY_BYTES};
-use crate::log::{Health, Log};
+use crate::log::write::batch_writer::Placement;
+use crate::log::write::copies::StagedCopies;
+use crate::log::write::head::{COPIES_PER_TURN, COPY_BYTES, Priority};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId};
-
-/// Length of the copies in one write, unless a single entry is longer.
-const WRITE_BYTES: u64 = 256 << 10;
 
 /// A rewritten extent of at most this part of a write is a *fragment*. Fragments in later segments are rewritten with
 /// the entries before them. Otherwise a shard that grows slowly would need more reads in every pass through the log.
@@ -79,21 +74,12 @@ struct SegmentRewrite {
     /// Next shard to copy, and the last of its entries that the rewrite has passed.
     next_copy: usize,
     passed: Index,
-    /// Copies for the next write. Room for a marker precedes each run.
-    staged: Vec<u8>,
-    runs: Vec<StagedRun>,
+    /// Copies for the next write.
+    staged: StagedCopies,
     /// Whether the next write is complete. A rewrite that waits for room must not keep the memory of reads.
     is_staged: bool,
     /// Length of the fragments that may still be added.
     spare_bytes: u64,
-}
-
-/// Consecutive copies of one shard that wait for their write.
-#[derive(Debug)]
-pub(in crate::log) struct StagedRun {
-    pub(in crate::log) shard: usize,
-    pub(in crate::log) count: u64,
-    pub(in crate::log) last: Index,
 }
 
 /// Result of a step of a rewrite.
@@ -115,20 +101,15 @@ impl<D: Disk> Log<D> {
     pub(crate) fn review_space(&mut self, may_raise_version: bool) {
         let rewrites = &mut self.rewrites;
         rewrites.is_reviewed = true;
-        rewrites.is_allowed = may_raise_version || self.head.version >= REWRITTEN_LOG;
+        rewrites.is_allowed = may_raise_version || self.writer.head().version >= REWRITTEN_LOG;
         if let Some(reviews) = &mut rewrites.due_reviews {
             *reviews = reviews.saturating_add(1);
         }
         if !rewrites.is_allowed {
             (rewrites.job, rewrites.is_active, rewrites.kept_bytes) = (None, false, 0);
-        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.head.lengths()) {
+        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.writer.head().lengths()) {
             self.needed.count_soon();
         }
-    }
-
-    /// Returns whether the log had no batch when it was opened.
-    pub(crate) fn is_new(&self) -> bool {
-        self.head.sequence == self.head.writes
     }
 
     /// Returns whether only the needed entries count towards the log's limit, because it can free everything else.
@@ -145,7 +126,7 @@ impl<D: Disk> Log<D> {
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
         let rewrites = &self.rewrites;
-        let has_work = rewrites.due_reviews.is_some() || self.needed.is_due(self.head.written_bytes);
+        let has_work = rewrites.due_reviews.is_some() || self.needed.is_due(self.writer.head().written_bytes);
         rewrites.is_allowed && has_work && self.advance_rewrite(state_of, sink)
     }
 
@@ -155,16 +136,18 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
-        if !matches!(self.health, Health::Good) || !self.rewrites.written.is_empty() || self.doubts.has_unlinked() {
+        if self.writer.has_failed() || !self.rewrites.written.is_empty() || self.doubts.has_unlinked() {
             return false;
         }
         if !self.is_usage_known() {
             return true;
         }
-        let segment = self.head.needed;
+        let segment = self.writer.head().needed;
         let mut job = self.rewrites.job.take().filter(|job| job.segment == segment);
         let may_have_room = self.needed.is_stale && self.is_filled();
-        if job.is_none() && (self.rewrites.is_active || may_have_room || self.needed.is_due(self.head.written_bytes)) {
+        if job.is_none()
+            && (self.rewrites.is_active || may_have_room || self.needed.is_due(self.writer.head().written_bytes))
+        {
             self.count_needed();
             job = self.plan_rewrite(segment);
         }
@@ -192,21 +175,21 @@ impl<D: Disk> Log<D> {
             return;
         }
         self.count_needed();
-        let lengths = self.head.lengths();
+        let lengths = self.writer.head().lengths();
         if self.needed.at_most(&lengths) + bytes <= lengths.limit_bytes {
             self.needed.wanted_bytes = bytes;
-            self.rewrites.job = self.plan_rewrite(self.head.needed);
+            self.rewrites.job = self.plan_rewrite(self.writer.head().needed);
         }
         self.needed.count_soon();
     }
 
     /// Decides whether to rewrite the oldest needed segment now.
     fn plan_rewrite(&mut self, segment: u32) -> Option<SegmentRewrite> {
-        let is_due = self.needed.is_pressing(&self.head.lengths());
+        let is_due = self.needed.is_pressing(&self.writer.head().lengths());
         let room_bytes = self.usable_room_bytes();
         let required = is_due.then(|| self.copied_bytes(segment)).flatten().map(|bytes| self.copies_room_bytes(bytes));
         let required = required.filter(|bytes| *bytes <= room_bytes);
-        let has_garbage = self.needed.has_garbage(&self.head.lengths());
+        let has_garbage = self.needed.has_garbage(&self.writer.head().lengths());
         let margin_bytes = self.margin_bytes();
         let rewrites = &mut self.rewrites;
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
@@ -217,15 +200,15 @@ impl<D: Disk> Log<D> {
         }
         let is_patient = is_due && !rewrites.has_waited();
         rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).map_or(0, |bytes| bytes + margin_bytes);
-        let spare_bytes = ((room_bytes - required?) / 4).min(self.head.segment_bytes / 8);
+        let spare_bytes = ((room_bytes - required?) / 4).min(self.writer.head().segment_bytes / 8);
         has_garbage.then(|| SegmentRewrite { segment, spare_bytes, ..SegmentRewrite::default() })
     }
 
     /// Returns the room that later rewrites need besides the segments that earlier rewrites free. The copies of a full
     /// segment take a little more than that segment.
     fn margin_bytes(&self) -> u64 {
-        let needed_bytes = self.needed.at_most(&self.head.lengths());
-        let segment_bytes = self.head.segment_bytes;
+        let needed_bytes = self.needed.at_most(&self.writer.head().lengths());
+        let segment_bytes = self.writer.head().segment_bytes;
         if needed_bytes < segment_bytes / 2 {
             return 0;
         }
@@ -234,10 +217,10 @@ impl<D: Disk> Log<D> {
 
     /// Returns the room for copies, without the rest of a segment that they cannot use.
     fn usable_room_bytes(&self) -> u64 {
-        let next = self.head.next;
-        let rest_bytes = index_offset(self.head.segment_bytes).saturating_sub(next.offset.into());
+        let next = self.writer.head().next;
+        let rest_bytes = index_offset(self.writer.head().segment_bytes).saturating_sub(next.offset.into());
         let unused_bytes = if self.rewrites.too_short_in == Some(next.segment) { rest_bytes } else { 0 };
-        self.head.rewrite_room_bytes().saturating_sub(unused_bytes)
+        self.writer.head().rewrite_room_bytes().saturating_sub(unused_bytes)
     }
 
     /// Returns the length of a segment's copies and bases. `None` if a needed entry is uncommitted or unreadable.
@@ -266,15 +249,11 @@ impl<D: Disk> Log<D> {
 
     /// Returns the room for copies of this length. Each write has padding, and may leave the end of a segment unused.
     pub(super) fn copies_room_bytes(&self, bytes: u64) -> u64 {
-        self.padded_bytes(bytes) + bytes.min(self.write_bytes() as u64)
+        self.padded_bytes(bytes) + bytes.min(self.writer.head().copies_write_bytes() as u64)
     }
 
     fn padded_bytes(&self, bytes: u64) -> u64 {
-        bytes + bytes / 64 + 2 * self.head.block as u64
-    }
-
-    pub(in crate::log) fn write_bytes(&self) -> usize {
-        WRITE_BYTES.min(self.head.segment_bytes / 16) as usize
+        bytes + bytes / 64 + 2 * self.writer.head().block as u64
     }
 
     /// Lets each shard with needed entries in the segment begin with its first needed entry.
@@ -284,10 +263,10 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> Step {
-        if !self.recent.evict_through(job.segment, self.head.durable, &mut self.shards) {
+        if !self.writer.evict_through(&mut self.shards, job.segment) {
             return Step::Wait;
         }
-        self.indexes.forget_through(job.segment);
+        self.writer.forget_indexes(job.segment);
         let mut state = Vec::new();
         let mut bases = 0;
         while let Some(log) = self.shards.logs.get(job.next_drop) {
@@ -297,13 +276,13 @@ impl<D: Disk> Log<D> {
                 }
                 state.clear();
                 state_of(log.shard, log.last_droppable(), &mut state);
-                if let Err(no_room) = self.find_placement(COPY_BYTES + state.len(), Priority::Rewrite) {
+                if let Err(no_room) = self.writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite) {
                     return Step::of(no_room);
                 }
                 let before = EntryId { term: log.term_of(log.retention.droppable()), index: log.retention.droppable() };
                 sink(LogEvent::Dropped(log.shard, before));
                 self.shards.logs[job.next_drop].drop_through(before);
-                self.append_base(job.next_drop, &state, Priority::Rewrite);
+                self.writer.append_base(&mut self.disk, &mut self.shards, job.next_drop, &state, Priority::Rewrite);
                 bases += 1;
             }
             job.next_drop += 1;
@@ -327,7 +306,8 @@ impl<D: Disk> Log<D> {
                 self.span(shard, from, ENTRY_BYTES_MAX);
                 return Step::Wait;
             };
-            let room_bytes = self.write_bytes().saturating_sub(job.staged.len() + RECORD_HEADER_BYTES);
+            let room_bytes =
+                self.writer.head().copies_write_bytes().saturating_sub(job.staged.len_bytes() + RECORD_HEADER_BYTES);
             let count = self.count_within(shard, from, count.min((last.0 - from.0 + 1) as u32), room_bytes);
             if !job.staged.is_empty() && self.bytes_of(shard, from, count) > room_bytes {
                 job.is_staged = true;
@@ -335,9 +315,11 @@ impl<D: Disk> Log<D> {
             }
             let mut pieces = Vec::new();
             self.pieces(shard, from, count, &mut pieces);
-            let staged_bytes = job.stage(from, count, &pieces);
+            let before_bytes = job.staged.len_bytes();
+            job.staged.add(job.next_copy, from, count, &pieces);
+            job.passed = Index(from.0 + u64::from(count) - 1);
             if extent.place.segment > job.segment {
-                job.spare_bytes = job.spare_bytes.saturating_sub(staged_bytes);
+                job.spare_bytes = job.spare_bytes.saturating_sub((job.staged.len_bytes() - before_bytes) as u64);
             }
         }
         if job.staged.is_empty() { Step::Done } else { self.append_copies(job) }
@@ -349,9 +331,9 @@ impl<D: Disk> Log<D> {
         let extents = if from <= log.last.index { log.on_disk_from(from) } else { &[] };
         let next = extents.first()?;
         let is_fragment = next.is_rewritten
-            && next.entry_bytes as usize <= self.write_bytes() / FRAGMENT_DIVISOR
+            && next.entry_bytes as usize <= self.writer.head().copies_write_bytes() / FRAGMENT_DIVISOR
             && u64::from(next.entry_bytes) <= job.spare_bytes;
-        if is_fragment && job.continues_run(from) && !self.is_unreadable(log.shard, from) {
+        if is_fragment && job.staged.is_continued_by(job.next_copy, from) && !self.is_unreadable(log.shard, from) {
             return Some((from, *next));
         }
         log.last_needed_in(job.segment)?;
@@ -362,15 +344,15 @@ impl<D: Disk> Log<D> {
 
     /// Appends the staged copies, each run behind its marker.
     fn append_copies(&mut self, job: &mut SegmentRewrite) -> Step {
-        let len_bytes = job.staged.len();
-        let placement = match self.find_placement(len_bytes, Priority::Rewrite) {
+        let len_bytes = job.staged.len_bytes();
+        let placement = match self.writer.find_placement(len_bytes, Priority::Rewrite) {
             Ok(placement) => placement,
             Err(no_room) => return Step::of(no_room),
         };
         // A long entry leaves more of a segment unused than the plan expects. A rewrite that failed at its last copy
         // would leave no room for the entries that free the log.
-        let segment = self.head.next.segment;
-        if len_bytes > self.write_bytes()
+        let segment = self.writer.head().next.segment;
+        if len_bytes > self.writer.head().copies_write_bytes()
             && matches!(placement, Placement::Fresh { place, .. } if place.segment > segment)
         {
             self.rewrites.too_short_in = Some(segment);
@@ -378,48 +360,21 @@ impl<D: Disk> Log<D> {
                 return Step::Blocked;
             }
         }
-        self.rewrites.written = self.append_runs(&job.staged, &job.runs);
-        job.runs.clear();
+        self.rewrites.written = self.writer.append_copies(&mut self.disk, &self.shards, &job.staged);
         job.staged.clear();
         job.is_staged = false;
-        self.needed.spend((len_bytes + self.head.block) as u64);
+        self.needed.spend((len_bytes + self.writer.head().block) as u64);
         let rewrites = &mut self.rewrites;
-        rewrites.written_in = self.head.sequence + 1;
+        rewrites.written_in = self.writer.head().sequence + 1;
         rewrites.total_bytes += len_bytes as u64;
         rewrites.kept_bytes = rewrites.kept_bytes.saturating_sub(len_bytes as u64).max(1);
         Step::Wait
     }
 
-    /// Appends runs of copies. In `staged`, room for a marker precedes each run. The caller has checked that they fit.
-    /// Returns the extents of the copies, each with the position of its shard.
-    pub(in crate::log) fn append_runs(&mut self, staged: &[u8], runs: &[StagedRun]) -> Vec<(usize, DiskExtent)> {
-        let mut written = Vec::new();
-        let Some(begin) = self.allocate(staged.len(), Priority::Rewrite, "rewritten entries") else { return written };
-        self.head.require_version(REWRITTEN_LOG);
-        self.batch_bytes_mut(begin, staged.len()).copy_from_slice(staged);
-        let mut at = 0;
-        for &StagedRun { shard, count, .. } in runs {
-            let log = &self.shards.logs[shard];
-            let marker = RecordHeader::marker(log.shard, log.vote, log.committed, count);
-            record::encode(marker, &[], self.batch_bytes_mut(begin.plus(at), RECORD_HEADER_BYTES));
-            self.digest_record(begin.plus(at));
-            at += RECORD_HEADER_BYTES;
-            let mut extents = Vec::new();
-            for _ in 0..count {
-                let (header, span_bytes) = record::decode_header(&staged[at..]).expect("a read has checked it");
-                push_copy(&mut extents, header.id(), begin.plus(at), span_bytes as u32);
-                self.digest_record(begin.plus(at));
-                at += span_bytes;
-            }
-            written.extend(extents.into_iter().map(|extent| (shard, extent)));
-        }
-        written
-    }
-
     /// Reads entries from their copies from now on, if those have become durable.
     #[inline]
     pub(in crate::log) fn adopt_durable_copies(&mut self) {
-        if self.rewrites.written.is_empty() || self.head.durable < self.rewrites.written_in {
+        if self.rewrites.written.is_empty() || self.writer.head().durable < self.rewrites.written_in {
             return;
         }
         for (shard, extent) in self.rewrites.written.drain(..) {
@@ -432,29 +387,6 @@ impl<D: Disk> Log<D> {
 impl Step {
     fn of(no_room: NoRoom) -> Step {
         if no_room == NoRoom::Busy { Step::Wait } else { Step::Blocked }
-    }
-}
-
-impl SegmentRewrite {
-    /// Returns whether this entry of the current shard follows the last staged entry.
-    fn continues_run(&self, index: Index) -> bool {
-        self.runs.last().is_some_and(|run| (run.shard, run.last.next()) == (self.next_copy, index))
-    }
-
-    /// Adds entries of the current shard to the next write. Returns their length in bytes.
-    fn stage(&mut self, from: Index, count: u32, pieces: &[&[u8]]) -> u64 {
-        let before = self.staged.len();
-        if !self.continues_run(from) {
-            self.staged.resize(before + RECORD_HEADER_BYTES, 0);
-            self.runs.push(StagedRun { shard: self.next_copy, count: 0, last: Index::ZERO });
-        }
-        for piece in pieces {
-            self.staged.extend_from_slice(piece);
-        }
-        self.passed = Index(from.0 + u64::from(count) - 1);
-        let run = self.runs.last_mut().expect("a run was begun");
-        (run.count, run.last) = (run.count + u64::from(count), self.passed);
-        (self.staged.len() - before) as u64
     }
 }
 

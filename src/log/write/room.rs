@@ -4,8 +4,6 @@ use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::Log;
 use crate::log::events::NoRoom;
-use crate::log::format::batch::HEADER_BYTES;
-use crate::log::format::members::{MEMBERS_BYTES, NAMED_MEMBERS_BYTES};
 use crate::log::format::record;
 use crate::log::space::room::{RecordClass, RoomFacts as _};
 use crate::log::write::head::Priority;
@@ -42,11 +40,13 @@ impl<D: Disk> Log<D> {
     ) -> Result<(), NoRoom> {
         let span_bytes = record::span_bytes(payload_bytes);
         self.admit(shard, class, span_bytes as u64)?;
-        if class == RecordClass::Record && self.head.may_be_full_for_leaders(self.open_bytes() + span_bytes as u64) {
+        if class == RecordClass::Record
+            && self.writer.head().may_be_full_for_leaders(self.writer.open_bytes() + span_bytes as u64)
+        {
             self.disk.hurry_segment();
             return Err(NoRoom::Busy);
         }
-        self.find_placement(span_bytes, Priority::Normal).map(drop)
+        self.writer.find_placement(span_bytes, Priority::Normal).map(drop)
     }
 
     #[inline]
@@ -95,7 +95,7 @@ impl<D: Disk> Log<D> {
     }
 
     fn bytes_of_all(&self, len_bytes: usize) -> u64 {
-        let segment_bytes = self.head.segment_bytes;
+        let segment_bytes = self.writer.head().segment_bytes;
         let usable_bytes = segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES).max(segment_bytes / 2);
         record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes
     }
@@ -109,18 +109,13 @@ impl<D: Disk> Log<D> {
     /// Returns whether a leader would reject the longest entry. Such a log is no better than any other full log, even
     /// if it accepts some short entries.
     pub(crate) fn is_filled(&self) -> bool {
-        let longest_bytes = (ENTRY_BYTES_MAX as u64).min(self.head.segment_bytes / 2);
+        let longest_bytes = (ENTRY_BYTES_MAX as u64).min(self.writer.head().segment_bytes / 2);
         self.admit(None, RecordClass::Record, longest_bytes) == Err(NoRoom::Full)
     }
 
     /// Returns whether a follower with this log should get only entries that free it.
     pub(crate) fn has_spent_reserve(&self) -> bool {
         LogView(self, None).fill().has_spent_reserve()
-    }
-
-    /// Returns the length of the open batch. It may be as long as the followers' whole part.
-    pub(super) fn open_bytes(&self) -> u64 {
-        self.open_batch.as_ref().map_or(HEADER_BYTES, |open| open.len_bytes) as u64
     }
 
     /// Returns whether records from a leader, already checked, can be appended now. A single no-op may use the room
@@ -132,37 +127,12 @@ impl<D: Disk> Log<D> {
             let class = RecordClass::Replicated { has_payload: records.len() > RECORD_HEADER_BYTES };
             self.admit(Some(shard), class, records.len() as u64)?;
         }
-        self.find_placement(records.len(), priority).map(drop)
-    }
-
-    /// Returns whether a leader can append a release now. It may use the part that leaders leave to followers.
-    pub fn room_for_release(&self) -> Result<(), NoRoom> {
-        self.find_placement(RECORD_HEADER_BYTES, Priority::Normal).map(drop)
+        self.writer.find_placement(records.len(), priority).map(drop)
     }
 
     /// Returns whether a leader can append a snapshot now, which allows a release. It may use the part that leaders
     /// leave to followers.
     pub fn room_for_snapshot(&self, payload_bytes: usize) -> Result<(), NoRoom> {
         self.room_for_class(None, RecordClass::Snapshot, payload_bytes)
-    }
-
-    /// Returns whether a leader can append an entry that names members now. It may use the part that leaders leave to
-    /// followers.
-    pub fn room_for_members(&self) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(MEMBERS_BYTES), Priority::Normal).map(drop)
-    }
-
-    /// Returns whether a vote or a no-op can be appended now. They may use reserved room.
-    pub fn room_for_vote(&self) -> Result<(), NoRoom> {
-        self.find_placement(RECORD_HEADER_BYTES, Priority::High).map(drop)
-    }
-
-    /// Returns whether [`Log::restart_after`] can append a base with this payload now.
-    pub fn room_for_base(&self, state_bytes: usize) -> Result<(), NoRoom> {
-        self.find_placement(record::span_bytes(NAMED_MEMBERS_BYTES + state_bytes), Priority::High).map(drop)
-    }
-
-    pub(in crate::log) fn has_room_for_copies(&self, bytes: usize) -> bool {
-        self.find_placement(bytes, Priority::Copy).is_ok()
     }
 }

@@ -12,8 +12,9 @@ pub(super) struct LogView<'a, D>(pub(super) &'a Log<D>, pub(super) Option<ShardI
 impl<D: Disk> LogView<'_, D> {
     #[inline]
     pub(super) fn fill(&self) -> LogFill {
-        let Log { head, needed, rewrites, .. } = self.0;
-        let open_bytes = self.0.open_bytes();
+        let Log { needed, rewrites, .. } = self.0;
+        let head = self.0.writer.head();
+        let open_bytes = self.0.writer.open_bytes();
         LogFill {
             free: head.allowed_room(open_bytes),
             existing: head.existing_room(open_bytes),
@@ -39,7 +40,7 @@ impl<D: Disk> LogView<'_, D> {
 impl<D: Disk> RoomFacts for LogView<'_, D> {
     fn shard(&self) -> ShardFill {
         let Some(own @ ShardLog { need, retention, .. }) = self.own() else { return ShardFill::default() };
-        let head = &self.0.head;
+        let head = self.0.writer.head();
         ShardFill {
             total_bytes: head.total_bytes(),
             limit_bytes: head.limit_bytes(),
@@ -54,11 +55,11 @@ impl<D: Disk> RoomFacts for LogView<'_, D> {
     }
 
     fn garbage_bytes(&self) -> u64 {
-        self.0.head.used_bytes() - self.0.held_bytes()
+        self.0.writer.head().used_bytes() - self.0.held_bytes()
     }
 
     fn head_garbage_bytes(&self) -> u64 {
-        let lengths = self.0.head.lengths();
+        let lengths = self.0.writer.head().lengths();
         let is_freed_later = self.0.rewrites.is_allowed && !lengths.needs_old_segment;
         if is_freed_later { lengths.used_bytes.saturating_sub(self.0.needed.at_most(&lengths)) } else { 0 }
     }
@@ -70,13 +71,14 @@ impl<D: Disk> RoomFacts for LogView<'_, D> {
     }
 
     fn states_rewrite(&self) -> StatesRewrite {
-        let Log { head, needed, rewrites, .. } = self.0;
+        let Log { needed, rewrites, .. } = self.0;
+        let head = self.0.writer.head();
         if rewrites.is_reviewed && !rewrites.is_allowed {
             return StatesRewrite::Forbidden { states_bytes: needed.states_bytes };
         }
         // At least half of the states' length is always kept for the next states.
         let kept_bytes = self.0.copies_room_bytes(head.segment_bytes.min(2 * needed.states_bytes));
-        let spare_bytes = head.rewrite_room_bytes().saturating_sub(kept_bytes + self.0.open_bytes());
+        let spare_bytes = head.rewrite_room_bytes().saturating_sub(kept_bytes + self.0.writer.open_bytes());
         let is_needless = needed.states_bytes == 0 || head.needed >= head.next.segment;
         StatesRewrite::Leaves {
             spare_bytes: if is_needless { u64::MAX } else { spare_bytes },
@@ -86,16 +88,17 @@ impl<D: Disk> RoomFacts for LogView<'_, D> {
 
     /// The shard's entries help if they lead to its own next state, or commit its entries in that segment.
     fn is_pinned_by_state(&self) -> bool {
-        let segment = self.0.head.needed;
+        let segment = self.0.writer.head().needed;
         let pins = |log: &&ShardLog| log.holds_state() && log.oldest_needed_segment() == Some(segment);
-        let first = self.0.shards.logs.iter().find(pins).filter(|_| segment < self.0.head.next.segment);
+        let first = self.0.shards.logs.iter().find(pins).filter(|_| segment < self.0.writer.head().next.segment);
         let awaits_commit =
             |own: &ShardLog| own.last_through_segment(segment).is_some_and(|it| it.index > own.committed);
         first.is_some_and(|log| self.is_other(log)) && !self.own().is_some_and(awaits_commit)
     }
 
     fn awaits_other_commit(&self) -> bool {
-        let Log { head, needed, rewrites, shards, .. } = self.0;
+        let Log { needed, rewrites, shards, .. } = self.0;
+        let head = self.0.writer.head();
         let pins = |log: &ShardLog| log.last_needed_in(head.needed).is_some_and(|last| last > log.committed);
         rewrites.is_allowed
             && needed.has_garbage(&head.lengths())

@@ -31,7 +31,7 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
         .map_err(|error| failed(&OpenError::Disk(error)))?;
     let (log, _) = Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
     let log = fill_log(config, lane, log, reactor, open)?;
-    closing::write_mark(&config.data_dir, lane, log.closing_mark());
+    closing::write_mark(&config.data_dir, lane, log.writer().closing_mark());
     Ok(config.shards_of(lane).any(|shard| shard == REGISTRY_SHARD).then(|| log.last(REGISTRY_SHARD).index))
 }
 
@@ -62,7 +62,7 @@ fn fill_log<D: Disk, P: Iterator<Item = Result<Vec<u8>, String>>>(
     let members = Members { learners, ..Members::of_voters(config.members_as(MemberRole::Voter)) };
     let shards: Vec<ShardId> = config.shards_of(lane).collect();
     if config.engine.bundles && shards.contains(&REGISTRY_SHARD) {
-        log.expect_bundles();
+        log.writer_mut().expect_bundles();
     }
     RestoredLog { log, parker: reactor, members }.fill(&shards, open)
 }

@@ -27,7 +27,7 @@ pub(crate) fn compare(place: &str, has_bundles: bool, config: &Config) -> Result
 
 /// Checks the log of a lane, right after it was opened. An edited identity must not change the choice.
 pub(crate) fn check_log(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> Result<(), StartError> {
-    let may_differ = config.engine.bundles || log.written_format() >= BUNDLED_LOG_VERSION;
+    let may_differ = config.engine.bundles || log.writer().written_format() >= BUNDLED_LOG_VERSION;
     if !may_differ || lane != REGISTRY_SHARD.lane(config.lanes) {
         return Ok(());
     }

@@ -77,7 +77,7 @@ impl Shard {
     /// Takes the charter from the log, and the settings of this node's file.
     pub(in crate::lane) fn load_charter<P: Platform>(&mut self, cx: &mut Context<P>) {
         self.charter.held = cx.log.shard(self.id).charter();
-        self.charter.note_file(cx.options.node, cx.log.reclaim() == Reclaim::Saved, cx.is_reserved(self.id));
+        self.charter.note_file(cx.options.node, cx.log.writer().reclaim() == Reclaim::Saved, cx.is_reserved(self.id));
         self.review_charter(cx);
     }
 

@@ -83,7 +83,7 @@ impl Shard {
         }
         let streams = cx.streams.as_ref().map_or(0, |streams| streams.registry.bundled_streams());
         // A log that has failed has no copy, and appends nothing.
-        let Some(payload) = cx.log.reserved_payload(reserved) else { return Ok(()) };
+        let Some(payload) = cx.log.writer_mut().reserved_payload(reserved) else { return Ok(()) };
         Bundle::check(head, payload, streams).map(drop).map_err(|_| Outcome::Invalid)
     }
 }

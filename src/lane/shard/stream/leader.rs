@@ -145,7 +145,7 @@ impl Shard {
         cx.due_streams.insert(self.position);
         // Only a control record may let the watermark, the checkpoints and a full log go on. So the room that leaders
         // leave to followers counts, too.
-        if cx.log.room_for_release().is_err() || self.large_record.is_some() {
+        if cx.log.writer().room_for_release().is_err() || self.large_record.is_some() {
             return None;
         }
         let id = self.raft.propose().ok()?;

@@ -10,7 +10,7 @@ use core::ops::Range;
 
 use self::crowd::{Crowd, ReadGrant};
 use self::sweep::Sweeps;
-use crate::io::pool::{BufferPool, Slice};
+use crate::io::pool::{BufferPool, Chunk, Slice};
 use crate::io::{Disk, DiskError, DiskRead, SegmentId};
 use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
 use crate::log::Log;
@@ -256,6 +256,14 @@ impl ReadCache {
         self.cached.len() < before
     }
 
+    /// Takes a chunk for an index or a repair. The smallest pool has no other chunk than the one for reads.
+    pub(in crate::log) fn acquire(&mut self, pool: &BufferPool) -> Option<Chunk> {
+        if pool.available() == 0 {
+            self.evict();
+        }
+        pool.acquire()
+    }
+
     /// Evicts everything, pinned or not.
     pub(in crate::log) fn clear(&mut self) {
         self.cached.clear();
@@ -338,7 +346,7 @@ impl<D: Disk> Log<D> {
         let token = self.read_cache.next_token;
         let grant = self.read_cache.crowd.ask(shard, place);
         match grant {
-            ReadGrant::Single => self.read_cache.start(&mut self.disk, &self.pool, shard, log, index),
+            ReadGrant::Single => self.read_cache.start(&mut self.disk, self.writer.pool(), shard, log, index),
             ReadGrant::Sweep => _ = self.sweep_from(log.shard, index, FETCH_BYTES as usize),
             ReadGrant::Wait => self.read_cache.has_rejected = true,
         }

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use crate::io::pool::Slice;
 use crate::io::{Disk, DiskRead, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
+use crate::log::Log;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
 use crate::log::format::record::{self, RecordError, RecordHeader};
 use crate::log::identity::LogIdentity;
@@ -20,7 +21,6 @@ use crate::log::read::cache::{CachedRead, InFlightRead};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::{ShardLog, Shards};
-use crate::log::{Health, Log};
 use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, ShardId, Term};
 
@@ -70,11 +70,6 @@ impl Sweeps {
 }
 
 impl<D: Disk> Log<D> {
-    /// Returns the offset of the next write.
-    pub(crate) fn end_offset(&self) -> u64 {
-        self.offset_at(self.head.next)
-    }
-
     /// Returns the offset of an entry. It may be up to a megabyte too low if the entry is not in memory.
     pub(crate) fn offset_of(&self, shard: ShardId, index: Index) -> u64 {
         let position = self.shards.position_of(shard);
@@ -88,23 +83,19 @@ impl<D: Disk> Log<D> {
             let cursor = self.read_cache.sweeps.cursor_before(position, index, extent);
             found = cursor.map_or(extent.place, |cursor| cursor.place);
         }
-        self.offset_at(found)
-    }
-
-    fn offset_at(&self, place: LogPosition) -> u64 {
-        u64::from(place.segment) * self.disk.segment_bytes() + u64::from(place.offset)
+        self.writer.offset_at(found)
     }
 
     /// Like [`Log::span`], but only for entries that begin before the offset `end`. Starts no read.
     pub(crate) fn span_before(&mut self, shard: ShardId, from: Index, bytes_max: usize, end: u64) -> Span {
-        if !matches!(self.health, Health::Good) {
+        if self.writer.has_failed() {
             return Span::Fetching;
         }
         let position = self.shards.position_of(shard);
         let term = self.shards.logs[position].term_of(from);
         let mut span = GrowingSpan::new(from, bytes_max);
         self.visit_extents(position, from, |extent, memory| {
-            extent.term == term.0 && self.offset_at(extent.place) < end && span.take(extent, memory)
+            extent.term == term.0 && self.writer.offset_at(extent.place) < end && span.take(extent, memory)
         });
         let GrowingSpan { count, bytes, .. } = span;
         self.read_cache.pin(position, EntryId { term, index: from }, Index(from.0 + u64::from(count)));
@@ -119,7 +110,7 @@ impl<D: Disk> Log<D> {
     /// Starts to read about `wanted_bytes` of the log for all shards, from an entry on that is not in memory. Returns
     /// whether a read has started. Call it again if the entry is still missing after [`crate::log::LogEvent::Fetched`].
     pub(crate) fn sweep_from(&mut self, shard: ShardId, index: Index, wanted_bytes: usize) -> bool {
-        if !matches!(self.health, Health::Good) {
+        if self.writer.has_failed() {
             return false;
         }
         let position = self.shards.position_of(shard);
@@ -130,7 +121,7 @@ impl<D: Disk> Log<D> {
         let token = cache.next_token;
         let is_elsewhere = extent.is_rewritten || extent.is_lost() || log.patches.find(id).is_some();
         if is_elsewhere || cache.sweeps.missed.contains(&(position, id)) {
-            cache.start(&mut self.disk, &self.pool, position, log, index);
+            cache.start(&mut self.disk, self.writer.pool(), position, log, index);
         } else if cache.sweeps.in_flight.is_none() && cache.may_start(position) {
             self.start_sweep(position, id, &extent, wanted_bytes);
         }
@@ -148,7 +139,7 @@ impl<D: Disk> Log<D> {
             None => wanted_bytes.max(extent.len_bytes as usize),
         };
         // Later batches may still be in flight.
-        let in_memory = self.recent.oldest_place().unwrap_or(self.head.next);
+        let in_memory = self.writer.recent().oldest_place().unwrap_or(self.writer.head().next);
         let is_last = in_memory.segment == start.place.segment;
         let limit = if is_last { in_memory.offset as usize } else { self.disk.segment_bytes() as usize };
         let block = self.disk.block_bytes();
@@ -157,7 +148,7 @@ impl<D: Disk> Log<D> {
         let len_bytes = (end.next_multiple_of(block) - begin.offset as usize).min(CHUNK_BYTES);
 
         let cache = &mut self.read_cache;
-        let Some(into) = self.pool.acquire() else { return cache.reject(shard) };
+        let Some(into) = self.writer.pool().acquire() else { return cache.reject(shard) };
         let token = cache.next_token;
         let segment = SegmentId(u64::from(begin.segment));
         if self.disk.read(DiskRead { token, segment, offset: u64::from(begin.offset), len_bytes, into }).is_err() {
@@ -185,7 +176,7 @@ impl<D: Disk> Log<D> {
         let begin = cache.in_flight.swap_remove(position.expect("a sweep is a read in flight")).begin;
         let mut walk = Walk { region: ReadRegion { begin, bytes }, shards: &self.shards, found: BTreeMap::new() };
         let start = sweep.start;
-        let end = walk.run(&self.head.identity, start);
+        let end = walk.run(&self.writer.head().identity, start);
         let end = end.filter(|end| end.place > start.place || end.next_bytes > start.next_bytes);
 
         let sweeps = &mut cache.sweeps;

@@ -84,12 +84,6 @@ impl RecentBatches {
         true
     }
 
-    pub(in crate::log) fn evict_durable(&mut self, durable: u64, shards: &mut Shards) {
-        while self.batches.front().is_some_and(|batch| batch.sequence <= durable) {
-            self.evict(shards);
-        }
-    }
-
     /// Evicts the durable batches in this segment and earlier ones. Returns whether no other batch is left there.
     pub(in crate::log) fn evict_through(&mut self, segment: u32, durable: u64, shards: &mut Shards) -> bool {
         while let Some(batch) = self.batches.front().filter(|batch| batch.range.begin.segment <= segment) {
