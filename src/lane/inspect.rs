@@ -79,7 +79,7 @@ impl<P: Platform> Lane<P> {
 
     /// The header of an entry, if it is in memory. Loads nothing. For simulator and tests.
     pub fn peek(&self, shard: ShardId, index: Index) -> Option<RecordHeader> {
-        self.context.log.peek(shard, index)
+        self.context.log.entries().peek(shard, index)
     }
 
     /// Evicts durable entries from memory between two turns, for the simulator and tests: see

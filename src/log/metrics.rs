@@ -131,7 +131,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a segment is damaged.
     pub fn is_damaged(&self) -> bool {
-        let has_lost_entries = self.shard_damage().next().is_some();
+        let has_lost_entries = self.entries().shard_damage().next().is_some();
         self.writer.head().is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
     }
 
@@ -181,7 +181,10 @@ impl<D: Disk> Log<D> {
             self.can_rewrite(),
             self.rewrites.is_active,
             self.rewrites.kept_bytes,
-            self.shard_damage().map(|damage| (damage.shard.0, damage.first.0)).collect::<alloc::vec::Vec<_>>(),
+            self.entries()
+                .shard_damage()
+                .map(|damage| (damage.shard.0, damage.first.0))
+                .collect::<alloc::vec::Vec<_>>(),
         )
     }
 }

@@ -94,16 +94,19 @@ use self::open::recovery;
 pub(crate) use self::open::salvage;
 pub use self::open::verify;
 pub use self::options::LogOptions;
-use self::read::cache::ReadCache;
+pub(crate) use self::read::damaged::ShardDamage;
+use self::read::fetch::EntryFetcher;
+use self::read::reader::EntryReader;
+use self::read::view::EntryView;
 pub(crate) use self::repair::OVERDUE_TICKS;
 pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
 use self::repair::doubts::OpenDoubts;
-pub(crate) use self::repair::unreadable::ShardDamage;
 use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
 pub(crate) use self::shards::chain::ChainMeans;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::shards::chain::ChainSearch;
+use self::shards::memory_extent::MemoryExtent;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::shards::{ShardLog, Shards};
 use self::space::needed::NeededBytes;
@@ -120,6 +123,7 @@ pub(crate) use self::write::room::record_bytes_max;
 use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskEvent};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
+use crate::raft::effects::Span;
 use crate::types::{EntryId, Index, KeepRule, ShardId};
 
 /// Minimum number of chunks in a log's pool: one for new batches, two for recent ones, one for reads.
@@ -133,7 +137,7 @@ pub struct Log<D> {
     writer: BatchWriter,
     /// The newest segment with a patch.
     patched_segment: Option<u32>,
-    read_cache: ReadCache,
+    reader: EntryReader,
     reclaim: ReclaimProgress,
     needed: NeededBytes,
     rewrites: Rewrites,
@@ -171,7 +175,7 @@ impl<D: Disk> Log<D> {
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
         let recovered_shards = recovered.shards.logs.iter().map(|log| recovery::recovered_shard(log, &proof)).collect();
 
-        let read_cache = ReadCache::new((pool.chunk_count() / 4).max(1));
+        let reader = EntryReader::new((pool.chunk_count() / 4).max(1));
         let writer = BatchWriter::new(&disk, pool, &options, &mut recovered).map_err(OpenError::Disk)?;
         let mut log = Log {
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
@@ -181,7 +185,7 @@ impl<D: Disk> Log<D> {
             needed: NeededBytes::new(&writer.head().lengths()),
             rewrites: Rewrites::default(),
             writer,
-            read_cache,
+            reader,
             reclaim: ReclaimProgress::default(),
             events: VecDeque::new(),
             torn: recovered.torn,
@@ -224,7 +228,7 @@ impl<D: Disk> Log<D> {
         if self.writer.has_ended() {
             return 0;
         }
-        let mut fetched = self.read_cache.begin_turn();
+        let mut fetched = self.reader.begin_turn();
         let had_space = self.writer.head().no_space.is_none();
         let found = self.disk.poll(&mut |event| self.events.push_back(event));
         while let Some(event) = self.events.pop_front() {
@@ -237,11 +241,11 @@ impl<D: Disk> Log<D> {
         }
         if !self.writer.has_failed() {
             self.writer.resume_writes(&mut self.disk, &self.shards);
-            self.writer.reclaim_chunks(&mut self.shards, || self.read_cache.evict());
+            self.writer.reclaim_chunks(&mut self.shards, || self.reader.evict());
             // An index would hide a doubt from the next start.
             if self.writer.is_index_due()
                 && !self.doubts.has_any()
-                && let Some(chunk) = self.read_cache.acquire(self.writer.pool())
+                && let Some(chunk) = self.reader.acquire(self.writer.pool())
             {
                 self.writer.write_index(&mut self.disk, &self.shards, chunk);
             }
@@ -273,13 +277,12 @@ impl<D: Disk> Log<D> {
             DiskEvent::Failed(error) => self.writer.fail(error),
             DiskEvent::Read { token: REPAIR_READ, chunk } => return self.finish_repair_read(chunk, sink),
             DiskEvent::Read { token, mut chunk } => {
-                let bytes = chunk.freeze(self.read_cache.len_bytes(token));
-                if self.complete_sweep(token, &bytes) {
+                let bytes = chunk.freeze(self.reader.len_bytes(token));
+                if self.reader.complete_sweep(token, &bytes, &self.writer.head().identity, &self.shards) {
                     return true;
                 }
                 self.finish_reread(token, &bytes);
-                for (place, error) in
-                    self.read_cache.complete(token, bytes, &self.writer.head().identity, &mut self.shards)
+                for (place, error) in self.reader.complete(token, bytes, &self.writer.head().identity, &mut self.shards)
                 {
                     if place.is_none_or(|place| self.repairs.add_from_read(place)) {
                         sink(LogEvent::Damaged(error));
@@ -295,7 +298,7 @@ impl<D: Disk> Log<D> {
     /// as ready in this turn leave memory, too. For the simulator and tests.
     pub fn evict_durable(&mut self) {
         self.writer.evict_durable(&mut self.shards);
-        self.read_cache.clear();
+        self.reader.clear();
     }
 
     /// Returns a description of the last write if opening cut it off as incomplete. A crash during the write causes
@@ -320,11 +323,6 @@ impl<D: Disk> Log<D> {
         self.shard(shard).last
     }
 
-    /// Returns the token of the oldest read in flight.
-    pub fn oldest_read(&self) -> Option<u64> {
-        self.read_cache.oldest()
-    }
-
     /// Returns whether the log has reached its limit of writes in flight.
     pub fn is_saturated(&self) -> bool {
         self.writer.is_saturated(&self.shards)
@@ -335,10 +333,50 @@ impl<D: Disk> Log<D> {
         self.writer.is_flushed()
     }
 
-    /// Returns whether any shard of the log may have a writer. A cluster with bundles has no writers.
+    /// Returns whether any shard of the log may have a writer.
     #[inline]
     pub(crate) fn has_writers(&self) -> bool {
-        self.writer.head().version >= batch::NUMBERED_LOG && !self.writer.head().has_bundles
+        self.writer.head().has_writers()
+    }
+
+    /// Returns how many entries from `from` on can be read from memory. The span ends at `bytes_max` or where the term
+    /// changes, and is valid until the next [`Log::poll`]. Starts to fetch entries that are only on the disk.
+    ///
+    /// A first entry that is longer than `bytes_max` is a span by itself.
+    ///
+    /// A damaged entry is being fetched until it is repaired. The log's `entries` tell the difference.
+    ///
+    /// # Panics
+    /// If the shard has no entry `from`.
+    #[inline]
+    pub fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
+        if self.writer.has_failed() {
+            // Entries that were appended after the failure are not in memory.
+            return Span::Fetching;
+        }
+        match self.shard(shard).newest_extent(from) {
+            Some(&MemoryExtent { count, len_bytes, .. }) if len_bytes as usize <= bytes_max => {
+                Span::Ready { count: count.into(), bytes: len_bytes as usize }
+            }
+            _ => self.search_span(shard, from, bytes_max),
+        }
+    }
+
+    #[inline(never)]
+    fn search_span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
+        self.fetcher().span(shard, from, bytes_max)
+    }
+
+    /// Returns the entries that are in memory.
+    #[inline]
+    pub(crate) fn entries(&self) -> EntryView<'_> {
+        EntryView::new(&self.shards, &self.writer, &self.reader)
+    }
+
+    /// Returns the means to read entries from the disk.
+    #[inline]
+    pub(crate) fn fetcher(&mut self) -> EntryFetcher<'_, D> {
+        EntryFetcher::new(&mut self.disk, &self.shards, &self.writer, &mut self.reader)
     }
 
     /// Returns the owner of the batches, to read the progress of their writes and the room for short records.

@@ -386,7 +386,7 @@ impl Simulator {
     /// committed, so their shard may get no leader that commits.
     pub(super) fn is_floor_beyond_last_copy(&self, env: &Environment) -> bool {
         self.lanes.iter().flatten().any(|lane| {
-            lane.log().shard_damage().any(|ShardDamage { shard, first: index, .. }| {
+            lane.log().entries().shard_damage().any(|ShardDamage { shard, first: index, .. }| {
                 let Some(id) = lane.term_at(shard, index).map(|term| EntryId { term, index }) else { return false };
                 let mut rafts = self.lanes.iter().flatten().filter_map(|lane| lane.raft(shard));
                 let is_after = |floor: EntryId| floor >= id && floor.term != Term(u64::MAX);

@@ -141,7 +141,7 @@ impl Outbox {
                     match message {
                         Message::Append { is_beginning: true, .. } => frame.push(log.shard(shard).base()),
                         Message::Append { previous, count: count @ 1.., .. } => {
-                            log.pieces(shard, previous.index.next(), count, &mut frame);
+                            log.entries().pieces(shard, previous.index.next(), count, &mut frame);
                         }
                         _ => {}
                     }
@@ -254,7 +254,7 @@ impl<D: Disk> Entries for ShardEntries<'_, D> {
         }
         let bytes_max = bytes_max.min(self.log.writer().append_bytes_max());
         let span = match end {
-            Some(end) => self.log.span_before(self.shard, from, bytes_max, end),
+            Some(end) => self.log.fetcher().span_before(self.shard, from, bytes_max, end),
             None => self.span(from, bytes_max),
         };
         let (Span::Ready { mut count, mut bytes }, Some(window)) = (span, self.outbox.window(follower)) else {
@@ -263,8 +263,8 @@ impl<D: Disk> Entries for ShardEntries<'_, D> {
         let room = if from > commit && window.lets_pass(bytes) { Some(bytes) } else { window.room_or_wait(user) };
         let Some(room) = room else { return Span::Fetching };
         if bytes > room || end.is_some() {
-            count = self.log.count_within(self.shard, from, count, room);
-            bytes = self.log.bytes_of(self.shard, from, count);
+            count = self.log.entries().count_within(self.shard, from, count, room);
+            bytes = self.log.entries().bytes_of(self.shard, from, count);
             self.spans.push(AppendSpan { first: from, bytes_max: 0, count, len_bytes: bytes });
         }
         window.on_sent(bytes);

@@ -116,7 +116,7 @@ impl HealthCheck {
         let level = if others == DisksAhead::None { passed } else { Duration::ZERO };
         self.level_time = if is_same { self.level_time + level } else { Duration::ZERO };
         self.oldest_write = oldest;
-        let read = log.oldest_read();
+        let read = log.entries().oldest_read();
         let is_same = read.is_some() && read == self.oldest_read;
         self.read_stall = if is_same { self.read_stall + passed } else { Duration::ZERO };
         self.oldest_read = read;

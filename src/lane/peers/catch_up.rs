@@ -119,7 +119,7 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
         Err(at) => return at.min(later),
     };
     let Some(offset) = start_of_round(shards, cx, slot, survey.oldest, round_bytes) else {
-        return if cx.log.oldest_read().is_some() { later } else { cx.now.plus(READ_RETRY) };
+        return if cx.log.entries().oldest_read().is_some() { later } else { cx.now.plus(READ_RETRY) };
     };
     let window = cx.outbox.window(cx.catch_ups.peers[slot].id);
     if window.is_some_and(|window| window.room_or_wait(WindowUser::Rounds).is_none()) {
@@ -174,10 +174,12 @@ fn start_of_round<P: Platform>(
     // A read makes the offset of its entry exact, so that another entry may seem older. Each would evict the other.
     let read = queue.iter().find(|queued| queued.has_room && peer.read_for == Some((queued.position, queued.index)));
     let mut candidates = core::iter::once(&oldest).chain(read);
-    if let Some(first) = candidates.find(|queued| cx.log.is_in_memory(shards[queued.position].id, queued.index)) {
+    if let Some(first) =
+        candidates.find(|queued| cx.log.entries().is_in_memory(shards[queued.position].id, queued.index))
+    {
         return Some(first.offset);
     }
-    if cx.log.sweep_from(shards[oldest.position].id, oldest.index, 2 * round_bytes as usize) {
+    if cx.log.fetcher().sweep_from(shards[oldest.position].id, oldest.index, 2 * round_bytes as usize) {
         peer.read_for = Some((oldest.position, oldest.index));
     }
     None
@@ -197,8 +199,15 @@ fn survey<P: Platform>(shards: &[Shard], cx: &mut Context<P>, slot: usize) -> Op
             continue;
         };
         in_flight_bytes += backlog.in_flight_bytes;
-        let Some(index) = backlog.unsent.filter(|index| !cx.log.is_unreadable(shard.id, *index)) else { continue };
-        queue.push(Queued { position, index, offset: cx.log.offset_of(shard.id, index), has_room: backlog.has_room });
+        let Some(index) = backlog.unsent.filter(|index| !cx.log.entries().is_unreadable(shard.id, *index)) else {
+            continue;
+        };
+        queue.push(Queued {
+            position,
+            index,
+            offset: cx.log.entries().offset_of(shard.id, index),
+            has_room: backlog.has_room,
+        });
         if shard.raft.needs_follower(peer.id, *lagging, cx.now) {
             is_needed = true;
             is_awaited |= shard.awaits_followers();

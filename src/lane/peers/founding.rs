@@ -165,7 +165,7 @@ impl Shard {
         if self.raft.commit() < index {
             return FirstEntry::Pending;
         }
-        if let Some(header) = cx.log.peek(self.id, index) {
+        if let Some(header) = cx.log.entries().peek(self.id, index) {
             return FoundingId::new(header.session).map_or(FirstEntry::Unnamed, FirstEntry::Names);
         }
         if self.is_repair_overdue(cx, index, false) {

@@ -143,14 +143,14 @@ impl LaneRepairs {
         let log = &mut cx.log;
         self.requests.retain(|&(peer, shard, id)| {
             let term = position_of(shards, shard).and_then(|at| shards[at].raft.term_at(id.index));
-            if term != Some(id.term) || id.index < log.first(shard) || log.is_unreadable(shard, id.index) {
+            if term != Some(id.term) || id.index < log.first(shard) || log.entries().is_unreadable(shard, id.index) {
                 return false;
             }
             if log.span(shard, id.index, ENTRY_BYTES_MAX) == Span::Fetching {
                 return true;
             }
             let mut pieces = Vec::new();
-            log.pieces(shard, id.index, 1, &mut pieces);
+            log.entries().pieces(shard, id.index, 1, &mut pieces);
             !survey::send(link, peer, RepairMessage::Copy(pieces[0]))
         });
     }
@@ -171,7 +171,8 @@ impl LaneRepairs {
             cx.active.insert_all();
             catch_up::on_fetched(cx);
         }
-        let overdue: Vec<ShardDamage> = cx.log.shard_damage().filter(|damage| damage.ticks >= OVERDUE_TICKS).collect();
+        let overdue: Vec<ShardDamage> =
+            cx.log.entries().shard_damage().filter(|damage| damage.ticks >= OVERDUE_TICKS).collect();
         self.surveys.tick(shards, cx, &overdue);
         let before = core::mem::take(&mut self.impaired);
         for impaired in &before {

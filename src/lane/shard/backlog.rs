@@ -21,8 +21,8 @@ impl Shard {
         let is_awaited = is_needed && self.awaits_followers() && cx.log.shard(self.id).is_within_one_read(index);
         let keeps_up = !lagging.contains(to)
             && cx.now >= peer.surveyed_at
-            && end <= cx.log.offset_of(self.id, index) + ROUND_BYTES_MAX;
-        if keeps_up || is_awaited || intake == Intake::Refusing || cx.log.is_unreadable(self.id, index) {
+            && end <= cx.log.entries().offset_of(self.id, index) + ROUND_BYTES_MAX;
+        if keeps_up || is_awaited || intake == Intake::Refusing || cx.log.entries().is_unreadable(self.id, index) {
             self.send_entries(cx, Some(Pass { to, end: None }));
             return;
         }

@@ -235,7 +235,7 @@ impl Shard {
     fn answer_dropped<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) -> bool {
         let first = &mut self.reads.whole_from;
         *first = cx.log.first(self.id).max(*first);
-        let is_found = cx.log.raise_to_record_start(self.id, first, self.applied);
+        let is_found = cx.log.fetcher().raise_to_record_start(self.id, first, self.applied);
         if is_found {
             cx.clients.answer(read.client, read.request, Outcome::Compacted { first: *first });
         }
@@ -273,7 +273,7 @@ impl Shard {
     /// Returns whether a read of this entry should fail, because it has waited too long for a repair. An attached
     /// client cannot turn to another node, so it waits as long as a member that is away may have a copy.
     pub(crate) fn is_repair_overdue<P: Platform>(&self, cx: &Context<P>, index: Index, is_attached: bool) -> bool {
-        let Some(ticks) = cx.log.unreadable_ticks(self.id, index) else { return false };
+        let Some(ticks) = cx.log.entries().unreadable_ticks(self.id, index) else { return false };
         if !is_attached {
             return ticks >= OVERDUE_TICKS;
         }
@@ -335,7 +335,7 @@ fn serve_read<P: Platform>(
         }
         return is_answered;
     }
-    if cx.log.is_unreadable(shard, from) {
+    if cx.log.entries().is_unreadable(shard, from) {
         return source.answer_unreadable(cx, read, transport);
     }
     // A client that does not take its replies gets no more of them.
@@ -345,15 +345,15 @@ fn serve_read<P: Platform>(
     }
     let Span::Ready { count, .. } = cx.log.span(shard, from, APPEND_BYTES_MAX) else { return false };
     let count = u64::from(count).min(commit.0 - from.0 + 1) as u32;
-    let count = cx.log.count_within(shard, from, count, bytes_max.min(room));
+    let count = cx.log.entries().count_within(shard, from, count, bytes_max.min(room));
     let next = Index(from.0 + u64::from(count));
-    let body_bytes = cx.log.bytes_of(shard, from, count);
+    let body_bytes = cx.log.entries().bytes_of(shard, from, count);
     let row = Reply::Records { request, next, commit, records: &[] }.encode(body_bytes);
     if let Some(client) = cx.clients.id(client) {
         let head = encode_head(FrameKind::Reply, &row, body_bytes);
         let mut pieces = cx.outbox.lend_pieces();
         pieces.push(&head);
-        cx.log.pieces(shard, from, count, &mut pieces);
+        cx.log.entries().pieces(shard, from, count, &mut pieces);
         transport.send(client, &pieces);
         cx.outbox.return_pieces(pieces);
     }

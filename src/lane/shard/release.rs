@@ -61,7 +61,7 @@ impl Shard {
 
     fn continue_release<P: Platform>(&mut self, cx: &mut Context<P>, mut release: ReleaseRequest) {
         let leads = self.raft.role() == Role::Leader && self.raft.term() == release.term;
-        if leads && !release.is_rounded && cx.log.lower_to_record_end(self.id, &mut release.through) {
+        if leads && !release.is_rounded && cx.log.fetcher().lower_to_record_end(self.id, &mut release.through) {
             release.is_rounded = true;
             // A new leader does not know yet that all of it is committed. If logs are full, the release or what comes
             // before it finds room only after they have dropped the rest. Heartbeats tell the followers, which may know

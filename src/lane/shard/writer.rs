@@ -89,8 +89,8 @@ impl StateSearch {
                 continue;
             }
             let header = match log.span(shard, index, ENTRY_BYTES_MAX) {
-                Span::Ready { .. } => log.peek(shard, index),
-                Span::Fetching => log.unreadable_header(shard, index),
+                Span::Ready { .. } => log.entries().peek(shard, index),
+                Span::Fetching => log.entries().unreadable_header(shard, index),
             };
             let Some(header) = header else {
                 if index <= self.lost && is_hopeless(log, shard, index) {
@@ -110,7 +110,7 @@ impl StateSearch {
 
 /// Returns whether peers have had enough time to send a copy of an unreadable entry.
 fn is_hopeless<D: Disk>(log: &Log<D>, shard: ShardId, index: Index) -> bool {
-    log.unreadable_ticks(shard, index).is_some_and(|ticks| ticks >= 2 * OVERDUE_TICKS)
+    log.entries().unreadable_ticks(shard, index).is_some_and(|ticks| ticks >= 2 * OVERDUE_TICKS)
 }
 
 impl ShardWriter {
@@ -193,7 +193,7 @@ impl Shard {
         let search = uncommitted.get_or_insert_with(|| committed.clone());
         match search.advance(&mut cx.log, self.id, self.raft.last().index) {
             Ok(()) => Ok(*at_end.insert(search.state)),
-            Err(UnreadEntry(index)) if cx.log.is_unreadable(self.id, index) => {
+            Err(UnreadEntry(index)) if cx.log.entries().is_unreadable(self.id, index) => {
                 Err(WriterObstacle::Rejected(Outcome::Busy(BusyReason::Damaged)))
             }
             Err(_) => Err(WriterObstacle::Searching),

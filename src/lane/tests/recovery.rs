@@ -192,7 +192,7 @@ fn assert_repaired_members_come_into_force(lasting_damage: fn(&mut MemDisk)) {
 
     // The learner's disk returns the sector again. Only peers with this feature get requests for copies.
     restart_with(&mut trio, 2, |disk| disk.image = whole);
-    trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.is_unreadable(SHARD, index));
+    trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.entries().is_unreadable(SHARD, index));
     if trio.lanes[0].context.log.is_damaged() {
         trio.run_for(TIMEOUT);
     }

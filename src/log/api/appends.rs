@@ -78,8 +78,8 @@ impl<D: Disk> Log<D> {
     }
 
     /// Drops all entries of the shard. Its log then begins after `before`, which a leader's log has as its base, with
-    /// this content. The base is reported like an entry once it is durable. The caller must have checked the room for the
-    /// base.
+    /// this content. The base is reported like an entry once it is durable. The caller must have checked the room for
+    /// the base.
     pub fn restart_after(&mut self, shard: ShardId, before: EntryId, content: BaseContent<'_>) {
         let position = self.shards.position_of(shard);
         self.writer.restart_after(&mut self.disk, &mut self.shards, position, before, content);

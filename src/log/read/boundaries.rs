@@ -2,8 +2,8 @@
 
 use crate::io::Disk;
 use crate::limits::ENTRY_BYTES_MAX;
-use crate::log::Log;
 use crate::log::format::record::{FLAG_CONTINUES, FLAG_MORE};
+use crate::log::read::fetch::EntryFetcher;
 use crate::types::{Index, ShardId};
 
 /// The knowledge about one flag of an entry.
@@ -15,12 +15,13 @@ enum EntryFlag {
     Damaged,
 }
 
-impl<D: Disk> Log<D> {
+impl<D: Disk> EntryFetcher<'_, D> {
     /// Lowers `through` until no record has parts on both sides of it, or to the released entries. A damaged entry
     /// counts as a part. Returns false if the search waits for the disk: call it again with the lowered index.
     pub(crate) fn lower_to_record_end(&mut self, shard: ShardId, through: &mut Index) -> bool {
-        let lowest = self.first(shard).max(self.shard(shard).released().next());
-        while (lowest..self.last(shard).index).contains(through) {
+        let log = self.shard(shard);
+        let lowest = log.before.index.max(log.released()).next();
+        while (lowest..log.last.index).contains(through) {
             let is_inside = match self.flag_of(shard, through.next(), FLAG_CONTINUES) {
                 EntryFlag::Damaged => self.flag_of(shard, *through, FLAG_MORE),
                 continues => continues,
@@ -52,10 +53,11 @@ impl<D: Disk> Log<D> {
         if self.shard(shard).last_record_through(index) < index {
             return EntryFlag::Clear;
         }
-        match self.peek(shard, index).or_else(|| self.unreadable_header(shard, index)) {
+        let entries = self.entries();
+        match entries.peek(shard, index).or_else(|| entries.unreadable_header(shard, index)) {
             Some(header) if header.flags & flag != 0 => EntryFlag::Set,
             Some(_) => EntryFlag::Clear,
-            None if self.is_unreadable(shard, index) => EntryFlag::Damaged,
+            None if entries.is_unreadable(shard, index) => EntryFlag::Damaged,
             None => {
                 self.span(shard, index, ENTRY_BYTES_MAX);
                 EntryFlag::Fetching

@@ -64,8 +64,7 @@ impl<D: Disk> Log<D> {
 
     /// Describes the first hole that the start has met, if the log has not made it good.
     pub(crate) fn describe_hole(&self) -> Option<String> {
-        let hole =
-            self.shards.holes.first().filter(|_| self.doubts.has_any() || !self.read_cache.damaged.is_empty())?;
+        let hole = self.shards.holes.first().filter(|_| self.doubts.has_any() || !self.reader.damaged().is_empty())?;
         Some(format!("{}: {} bytes are lost", self.describe_damage(hole.start), hole.end.offset - hole.start.offset))
     }
 
@@ -76,7 +75,7 @@ impl<D: Disk> Log<D> {
         let mut sketch = log.sketch();
         sketch.is_in_doubt = log.is_in_doubt;
         sketch.has_writers = self.has_writers();
-        let reads = self.read_cache.damaged.0.iter();
+        let reads = self.reader.damaged().all().iter();
         for read in reads.filter(|read| read.shard == position && read.ticks >= overdue_ticks) {
             let held = read.held(log);
             if held.is_empty() || held.start <= log.committed.0 {
@@ -152,7 +151,7 @@ impl<D: Disk> Log<D> {
         let log = &self.shards.logs[position];
         let lost: Vec<_> = log.disk_extents.iter().filter(|extent| extent.is_lost()).collect();
         for extent in lost {
-            self.read_cache.damaged.add_lost(position, log, extent);
+            self.reader.damaged_mut().add_lost(position, log, extent);
         }
     }
 

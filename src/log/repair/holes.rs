@@ -215,9 +215,7 @@ impl<D: Disk> Log<D> {
                 }
                 FIRST_CHECK
             }
-            stage @ HoleStage::Checking { token, .. } if self.read_cache.oldest().is_some_and(|it| it <= token) => {
-                stage
-            }
+            stage @ HoleStage::Checking { token, .. } if self.reader.oldest().is_some_and(|it| it <= token) => stage,
             HoleStage::Checking { shard, after, token } => {
                 match self.check_next(&places, is_fallback || !is_known, (shard, after), token) {
                     HoleStage::Done if !is_known => HoleStage::Restating(0),
@@ -277,12 +275,12 @@ impl<D: Disk> Log<D> {
             };
             let hole = copies.then(|| places.clone());
             if !self.writer.has_spare_chunk()
-                || !self.read_cache.check(&mut self.disk, self.writer.pool(), shard, extent, hole)
+                || !self.reader.check(&mut self.disk, self.writer.pool(), shard, extent, hole)
             {
                 return HoleStage::Checking { shard, after, token };
             }
             let after = Some((extent.place, extent.first));
-            return HoleStage::Checking { shard, after, token: self.read_cache.last_token() };
+            return HoleStage::Checking { shard, after, token: self.reader.last_token() };
         }
         HoleStage::Done
     }

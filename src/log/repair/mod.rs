@@ -18,7 +18,6 @@ mod holes;
 pub(super) mod mend;
 mod patch;
 mod reread;
-pub(super) mod unreadable;
 mod unwritten;
 mod window;
 
@@ -249,7 +248,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn has_repairs(&self) -> bool {
         let Repairs { jobs, holes, patching, io, .. } = &self.repairs;
         let is_idle = jobs.is_empty() && matches!(io, RepairIo::Idle) && patching.is_idle();
-        !is_idle || !self.read_cache.damaged.is_empty() || holes.iter().any(LogHole::is_open)
+        !is_idle || !self.reader.damaged().is_empty() || holes.iter().any(LogHole::is_open)
     }
 
     /// Returns the number of repairs that were written since the log was opened.
@@ -260,7 +259,7 @@ impl<D: Disk> Log<D> {
     /// Lets time pass for the repairs. Call it at equal intervals. Requests without an answer become due again.
     pub(crate) fn tick_repairs(&mut self, sink: &mut impl FnMut(LogEvent)) {
         let first = self.writer.head().first;
-        self.read_cache.damaged.tick(&self.shards.logs);
+        self.reader.damaged_mut().tick(&self.shards.logs);
         self.repairs.holes.retain(|hole| u64::from(hole.segment()) >= first);
         self.tick_patches(sink);
         self.tick_rereads();
@@ -320,7 +319,7 @@ impl<D: Disk> Log<D> {
         let is_readable = |WantedEntry { header, .. }: &WantedEntry| {
             let (shard, id) = (ShardId(header.shard), header.id());
             self.shards.find(shard).is_some_and(|at| self.shards.logs[at].holds(id))
-                && !self.is_unreadable(shard, id.index)
+                && !self.entries().is_unreadable(shard, id.index)
         };
         !self.repairs.holes.iter().any(LogHole::is_open) && wanted.iter().all(is_readable)
     }
@@ -373,7 +372,7 @@ impl<D: Disk> Log<D> {
         let around = middle.saturating_sub(BATCH_BYTES_MAX as u32)..middle + BATCH_BYTES_MAX as u32;
         let Range { start, end } = job.batch.clone().unwrap_or(around);
         let batch = job.batch.as_ref().map(|batch| batch.start);
-        let Some(into) = self.read_cache.acquire(self.writer.pool()) else { return };
+        let Some(into) = self.reader.acquire(self.writer.pool()) else { return };
         let begin = start - start % BLOCK_BYTES_MAX as u32;
         let end = u64::from(end).next_multiple_of(BLOCK_BYTES_MAX as u64).min(self.writer.head().segment_bytes);
         let len_bytes = (end - u64::from(begin)) as usize;
@@ -561,10 +560,8 @@ impl<D: Disk> Log<D> {
         }
         let job = self.repairs.jobs.iter().find(|job| job.place == place);
         let is_wanted = |at| job.is_none_or(|job| job.wanted.iter().any(|wanted| wanted.place == at));
-        let unreadable = self.read_cache.damaged.0.len();
-        self.read_cache.damaged.forget(whole.clone(), is_wanted);
         // The batch may be an orphan, which does not have these entries.
-        if self.read_cache.damaged.0.len() < unreadable {
+        if self.reader.damaged_mut().forget(whole.clone(), is_wanted) {
             self.check_extents(whole);
         }
         true

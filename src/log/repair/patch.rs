@@ -15,9 +15,9 @@ use crate::log::Log;
 use crate::log::events::{LogEvent, RepairNote};
 use crate::log::format::members::NamedMembers;
 use crate::log::format::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::read::damaged::DamagedRead;
 use crate::log::repair::OVERDUE_TICKS;
 use crate::log::repair::holes::LogHole;
-use crate::log::repair::unreadable::DamagedRead;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
@@ -118,7 +118,7 @@ impl<D: Disk> Log<D> {
         if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
             return None;
         }
-        for read in &mut self.read_cache.damaged.0 {
+        for read in self.reader.damaged_mut().all_mut() {
             let log = &self.shards.logs[read.shard];
             let held = room.allowed(log, read.held(log), read.is_awaited());
             let is_own = |(shard, id): &&(usize, EntryId)| *shard == read.shard && held.contains(&id.index.0);
@@ -127,9 +127,7 @@ impl<D: Disk> Log<D> {
             {
                 continue;
             }
-            while read.requested_from.min(held.end) > held.start {
-                read.requested_from = read.requested_from.min(held.end) - 1;
-                let id = EntryId { term: Term(read.term), index: Index(read.requested_from) };
+            while let Some(id) = read.next_request(&held) {
                 if !repairs.patching.has(read.shard, id) {
                     repairs.patching.requested.push((read.shard, id));
                     return Some((log.shard, id));
@@ -145,7 +143,7 @@ impl<D: Disk> Log<D> {
         let Some(shard) = self.shards.find(ShardId(header.shard)) else { return };
         self.repairs.patching.requested.retain(|request| *request != (shard, header.id()));
         let log = &self.shards.logs[shard];
-        let Some(lost) = self.damaged_read(log.shard, header.id().index) else { return };
+        let Some(lost) = self.reader.damaged().get(log, shard, header.id().index) else { return };
         let is_equal = log.holds(header.id()) && lost.header.is_none_or(|own| own == header);
         // Every peer is asked, so a second copy can arrive while the first copy is written in place.
         let is_in_place = self.repairs.wants_payload(&header) || self.repairs.is_restoring(lost.place);
@@ -157,7 +155,7 @@ impl<D: Disk> Log<D> {
 
     /// Keeps the entries that are left in a hole for the next patch.
     pub(super) fn copy_left_over(&mut self) {
-        let records = core::mem::take(&mut self.read_cache.left_over);
+        let records = self.reader.take_left_over();
         let mut rest = &records[..];
         while let Ok((RecordRef { header, .. }, span_bytes)) = record::decode(rest) {
             let shard = self.shards.position_of(ShardId(header.shard));
@@ -182,14 +180,14 @@ impl<D: Disk> Log<D> {
         if self.repairs.patching.written.is_empty() && !self.repairs.patching.received.is_empty() {
             self.append_patches();
         }
-        if has_news && self.read_cache.damaged.is_empty() {
+        if has_news && self.reader.damaged().is_empty() {
             self.report_patches(sink);
         }
         has_news
     }
 
     fn adopt_patch(&mut self, shard: usize, patch: DiskExtent) {
-        self.read_cache.damaged.remove(shard, &patch);
+        self.reader.damaged_mut().remove(shard, &patch);
         self.shards.logs[shard].add_patch(patch);
         self.needed.count_soon();
     }
@@ -200,7 +198,8 @@ impl<D: Disk> Log<D> {
         let room = self.patch_room();
         received.retain(|ReceivedCopy { shard, header, .. }| {
             let log = &self.shards.logs[*shard];
-            let is_awaited = self.damaged_read(log.shard, Index(header.index)).is_some_and(DamagedRead::is_awaited);
+            let is_awaited =
+                self.reader.damaged().get(log, *shard, Index(header.index)).is_some_and(DamagedRead::is_awaited);
             log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1, is_awaited).is_empty()
         });
         received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
@@ -247,15 +246,10 @@ impl<D: Disk> Log<D> {
         let has_peers = self.repairs.has_peers;
         self.repairs.patching.requested.clear();
         self.report_patches(sink);
-        let reads = &mut self.read_cache.damaged.0;
         // Ranges that no peer has must not keep the others from being requested.
-        let turns = (REQUESTS_MAX / RANGE_REQUESTS_MAX).min(reads.len());
-        reads.rotate_left(turns);
-        for read in reads.iter_mut().filter(|read| read.requested_from <= read.indexes.start) {
-            read.requested_from = read.indexes.end;
-        }
+        self.reader.damaged_mut().rotate(REQUESTS_MAX / RANGE_REQUESTS_MAX);
         let is_overdue = |read: &&DamagedRead| read.ticks >= OVERDUE_TICKS - 1 || !has_peers;
-        let overdue: Vec<DamagedRead> = reads.iter().filter(is_overdue).cloned().collect();
+        let overdue: Vec<DamagedRead> = self.reader.damaged().all().iter().filter(is_overdue).cloned().collect();
         self.repairs.patching.has_overdue = !overdue.is_empty();
         for read in overdue {
             let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
@@ -291,7 +285,7 @@ impl<D: Disk> Log<D> {
             return false;
         };
         log.patches.remove(&part);
-        self.read_cache.damaged.remove(read.shard, &part);
+        self.reader.damaged_mut().remove(read.shard, &part);
         self.repairs.holes.push(LogHole::fallback_to(&part));
         true
     }
@@ -307,8 +301,8 @@ impl<D: Disk> Log<D> {
         if !core::mem::take(&mut self.repairs.patching.has_overdue) {
             return;
         }
-        for at in 0..self.read_cache.damaged.0.len() {
-            let read = &self.read_cache.damaged.0[at];
+        for at in 0..self.reader.damaged().all().len() {
+            let read = &self.reader.damaged().all()[at];
             let (position, log) = (read.shard, &self.shards.logs[read.shard]);
             let unneeded = match log.retention.rule() {
                 KeepRule::Released | KeepRule::Checkpointed => log.retention.droppable(),

@@ -10,11 +10,10 @@ use crate::log::Log;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, HEADER_BYTES};
 use crate::log::format::record;
 use crate::log::repair::OVERDUE_TICKS;
-use crate::log::repair::unreadable::DamagedRead;
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::rewritten::push_copy;
-use crate::types::{EntryId, Index, ShardId, Term};
+use crate::types::{EntryId, ShardId};
 
 const PAUSE_TICKS: u32 = 4;
 
@@ -36,17 +35,10 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Returns the patch or the disk extent in which the log reads these entries.
-    fn source_of(&self, read: &DamagedRead) -> Option<DiskExtent> {
-        let log = &self.shards.logs[read.shard];
-        let index = Index(read.held(log).next()?);
-        log.patches.find(EntryId { term: Term(read.term), index }).or(log.on_disk_from(index).first()).copied()
-    }
-
     /// Returns the regions that may have overdue entries, each with the position of a shard.
     fn overdue_regions(&self) -> Vec<(usize, DiskExtent)> {
-        let overdue = self.read_cache.damaged.0.iter().filter(|read| read.ticks >= OVERDUE_TICKS);
-        let sources = overdue.filter_map(|read| Some((read.shard, self.source_of(read)?)));
+        let overdue = self.reader.damaged().all().iter().filter(|read| read.ticks >= OVERDUE_TICKS);
+        let sources = overdue.filter_map(|read| Some((read.shard, read.source(&self.shards.logs[read.shard])?)));
         let (lost, mut regions): (Vec<_>, Vec<_>) = sources.partition(|(_, source)| source.is_lost());
         // A start has never seen the lost entries, so any hole may have them. The parts overlap by the longest batch.
         let Some(&(shard, _)) = lost.first() else { return regions };
@@ -70,9 +62,9 @@ impl<D: Disk> Log<D> {
         // The cache gets an extent without entries, so that it neither keeps nor reports anything.
         if let Some((shard, region)) = next
             && self.writer.has_spare_chunk()
-            && self.read_cache.check(&mut self.disk, self.writer.pool(), shard, &region.with_count(0), None)
+            && self.reader.check(&mut self.disk, self.writer.pool(), shard, &region.with_count(0), None)
         {
-            let in_flight = Some((self.read_cache.last_token(), shard));
+            let in_flight = Some((self.reader.last_token(), shard));
             self.repairs.rereads = RereadProgress { last: Some(region), in_flight, idle_ticks: 0 };
         }
     }
@@ -96,14 +88,16 @@ impl<D: Disk> Log<D> {
     fn clear_damage(&mut self, shard: usize, source: DiskExtent, region: &ReadRegion<'_>) -> bool {
         let found = region.find(&self.writer.head().identity, self.shards.logs[shard].shard, &[source]);
         let mut whole = Vec::new();
-        for read in &self.read_cache.damaged.0 {
-            if read.shard == shard && self.source_of(read).is_some_and(|it| it.place == source.place) {
+        for read in self.reader.damaged().all() {
+            if read.shard == shard
+                && read.source(&self.shards.logs[read.shard]).is_some_and(|it| it.place == source.place)
+            {
                 let parts = found.extents.iter().filter_map(|it| source.part(it.term, &(it.first..it.end())));
                 whole.extend(parts.filter_map(|part| part.part(read.term, &read.indexes)));
             }
         }
         for part in &whole {
-            self.read_cache.damaged.remove(shard, part);
+            self.reader.damaged_mut().remove(shard, part);
         }
         !whole.is_empty()
     }
@@ -136,7 +130,8 @@ impl<D: Disk> Log<D> {
     /// Returns whether the shard has this entry, and knows no place of it.
     fn has_no_place(&self, shard: usize, id: EntryId) -> bool {
         let log = &self.shards.logs[shard];
-        let source = self.damaged_read(log.shard, id.index).and_then(|read| self.source_of(read));
+        let source =
+            self.reader.damaged().get(log, shard, id.index).and_then(|read| read.source(&self.shards.logs[read.shard]));
         source.is_some_and(|it| it.is_lost() && it.contains(id)) && !log.patches.loose.iter().any(|it| it.contains(id))
     }
 }

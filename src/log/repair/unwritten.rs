@@ -51,7 +51,7 @@ impl<D: Disk> Log<D> {
         if !is_idle || offsets.is_empty() || segment.0 >= self.writer.head().end {
             return;
         }
-        let Some(mut chunk) = self.read_cache.acquire(self.writer.pool()) else { return };
+        let Some(mut chunk) = self.reader.acquire(self.writer.pool()) else { return };
         chunk.spare_mut(0..offsets.len()).fill(0);
         let bytes = chunk.freeze(offsets.len());
         if self.disk.write(DiskWrite { sequence: REPAIR_WRITE, segment, offset: offsets.start.into(), bytes }).is_ok() {

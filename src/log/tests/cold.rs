@@ -108,7 +108,7 @@ fn a_span_goes_on_from_the_disk_into_memory_and_into_the_open_batch() {
     append_each(&mut log, 1, 1, &numbered("on the disk", 0..10));
     log.evict_durable();
     assert_eq!(extent_counts(&log, 1), (1, 0));
-    assert!(log.peek(ShardId(1), Index(3)).is_none(), "peeking fetches nothing");
+    assert!(log.entries().peek(ShardId(1), Index(3)).is_none(), "peeking fetches nothing");
     append_each(&mut log, 1, 1, &numbered("in memory", 0..5));
     append(&mut log, 1, 1, b"open");
     assert_eq!(extent_counts(&log, 1), (1, 6));
@@ -116,13 +116,13 @@ fn a_span_goes_on_from_the_disk_into_memory_and_into_the_open_batch() {
     assert_eq!(poll(&mut log), [PollEvent::Fetched]);
     let Span::Ready { count: 13, bytes } = log.span(ShardId(1), Index(4), 1 << 20) else { panic!() };
     let mut pieces = Vec::new();
-    log.pieces(ShardId(1), Index(4), 13, &mut pieces);
+    log.entries().pieces(ShardId(1), Index(4), 13, &mut pieces);
     let whole = pieces.concat();
-    assert_eq!((whole.len(), log.bytes_of(ShardId(1), Index(4), 13)), (bytes, bytes));
+    assert_eq!((whole.len(), log.entries().bytes_of(ShardId(1), Index(4), 13)), (bytes, bytes));
     let AppendSummary { term, count, last } = record::check_append(&whole, ShardId(1), Index(4)).unwrap();
     assert_eq!((term, count, last), (Term(1), 13, id(1, 16)));
-    assert_eq!(log.peek(ShardId(1), Index(3)).unwrap().id(), id(1, 3), "the whole extent was fetched");
-    assert_eq!(log.peek(ShardId(1), Index(16)).unwrap().id(), id(1, 16));
+    assert_eq!(log.entries().peek(ShardId(1), Index(3)).unwrap().id(), id(1, 3), "the whole extent was fetched");
+    assert_eq!(log.entries().peek(ShardId(1), Index(16)).unwrap().id(), id(1, 16));
 }
 
 /// Regression: a span ended at a region that had to be read, and that read evicted the entries of the span.
@@ -142,7 +142,7 @@ fn new_read_does_not_evict_what_was_promised_in_this_turn() {
     assert_eq!(log.span(ShardId(1), Index(150), 1 << 20), Span::Fetching);
     assert!(log.disk().reads.is_empty());
     let mut pieces = Vec::new();
-    log.pieces(ShardId(1), Index(1), count, &mut pieces);
+    log.entries().pieces(ShardId(1), Index(1), count, &mut pieces);
     assert_eq!(record::check_append(&pieces.concat(), ShardId(1), Index(1)).unwrap().count, count);
 }
 
@@ -224,7 +224,7 @@ fn log_truncated_into_entries_on_the_disk_continues() {
         expected.extend(of_term(5, &numbered("new", 0..3)));
         expected.extend(of_term(5, &numbered("newer", 0..3)));
         assert_eq!(log.last(ShardId(1)), id(5, keep + 6));
-        assert!(log.peek(ShardId(1), Index(keep + 1)).unwrap().id() == id(5, keep + 1));
+        assert!(log.entries().peek(ShardId(1), Index(keep + 1)).unwrap().id() == id(5, keep + 1));
         assert_holds(log, &options(), 1, &expected);
     }
 }
@@ -326,7 +326,7 @@ fn try_read_all(log: &mut Log<MemDisk>, shard: u32) -> Result<Vec<Entry>, (u64, 
             continue;
         };
         let mut pieces = Vec::new();
-        log.pieces(ShardId(shard), from, count, &mut pieces);
+        log.entries().pieces(ShardId(shard), from, count, &mut pieces);
         let whole = pieces.concat();
         record::check_append(&whole, ShardId(shard), from).unwrap();
         let records = record::records(&whole).map(Result::unwrap);
@@ -480,7 +480,7 @@ fn many_shards_that_read_at_once_share_their_reads() {
             let from = Index(*read + 1);
             let Span::Ready { count, .. } = log.span(shard, from, 1 << 20) else { continue };
             let mut pieces = Vec::new();
-            log.pieces(shard, from, count, &mut pieces);
+            log.entries().pieces(shard, from, count, &mut pieces);
             record::check_append(&pieces.concat(), shard, from).unwrap();
             *read += u64::from(count);
         }

@@ -143,7 +143,7 @@ fn check_version_1(file: &[u8]) {
         poll(&mut log);
     }
     let mut pieces = Vec::new();
-    log.pieces(ShardId(1), Index(2), 1, &mut pieces);
+    log.entries().pieces(ShardId(1), Index(2), 1, &mut pieces);
     let header = record::decode(pieces[0]).unwrap().0.header;
     assert_eq!((header.timestamp, header.epoch, header.session, header.serial), (102, 3, 9, 2));
     assert_eq!(header.flags, record::FLAG_MORE);
@@ -172,7 +172,7 @@ fn a_file_of_version_4_opens() {
         while log.span(ShardId(1), Index(index), 1 << 20) == Span::Fetching {
             poll(&mut log);
         }
-        WriterState::of_entry(&log.peek(ShardId(1), Index(index)).unwrap()).unwrap()
+        WriterState::of_entry(&log.entries().peek(ShardId(1), Index(index)).unwrap()).unwrap()
     });
     assert_eq!(states, [WriterState::Plain, writer_state(1, 0), writer_state(1, 1)]);
 }
@@ -187,7 +187,7 @@ fn a_file_of_version_5_opens() {
         poll(&mut log);
     }
     let mut pieces = Vec::new();
-    log.pieces(ShardId(0), Index(41), 6, &mut pieces);
+    log.entries().pieces(ShardId(0), Index(41), 6, &mut pieces);
     let mut entries = pieces.into_iter().flat_map(record::records).map(Result::unwrap);
     let declaration = entries.next().unwrap().header;
     assert_eq!(ControlRecord::decode(&declaration), Ok(Some(ControlRecord::Register { stream: ShardId(0) })));

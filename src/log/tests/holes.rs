@@ -169,7 +169,7 @@ fn lost_patch_is_repaired_again_although_an_earlier_read_has_seen_it_whole() {
     let at = patch.place.offset as usize / 512 * 512;
     log.disk_mut().image.0.get_mut(&0).unwrap()[at..at + 512].fill(0);
     scrub_and_repair(&mut log, &Image::default());
-    assert!(log.is_unreadable(SHARDS[1], Index(patch.first)));
+    assert!(log.entries().is_unreadable(SHARDS[1], Index(patch.first)));
     scrub_and_repair(&mut log, &whole);
     assert_eq!(read_all(&mut log, 4, 1 << 20).len(), 28);
 }

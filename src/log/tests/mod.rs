@@ -193,7 +193,7 @@ fn read_all(log: &mut Log<MemDisk>, shard: u32, bytes_max: usize) -> Vec<Entry> 
             continue;
         };
         let mut pieces = Vec::new();
-        log.pieces(ShardId(shard), from, count, &mut pieces);
+        log.entries().pieces(ShardId(shard), from, count, &mut pieces);
         let whole = pieces.concat();
         assert_eq!(whole.len(), bytes);
         assert!(bytes <= bytes_max);

@@ -24,7 +24,7 @@ fn log_of(terms: &[u64], pool: &BufferPool) -> Log<MemDisk> {
 fn close_with_patch(mut log: Log<MemDisk>, pool: &BufferPool) -> Image {
     let peer = log_of(&[1, 1], pool);
     let mut pieces = Vec::new();
-    peer.pieces(SHARD, Index(2), 1, &mut pieces);
+    peer.entries().pieces(SHARD, Index(2), 1, &mut pieces);
     let mut staged = StagedCopies::default();
     staged.add(0, Index(2), 1, &pieces);
     log.writer.append_copies(&mut log.disk, &log.shards, &staged);
@@ -65,7 +65,7 @@ fn entry_is_read_in_its_first_place_if_no_peer_repairs_its_patch() {
     for _ in 0..3 {
         super::holes::scrub_and_repair(&mut log, &Image::default());
     }
-    assert!(!log.is_unreadable(SHARD, Index(2)));
+    assert!(!log.entries().is_unreadable(SHARD, Index(2)));
     assert_eq!(read_all(&mut log, SHARD.0, 1 << 20)[1].1, PAYLOAD);
 }
 
@@ -110,10 +110,10 @@ fn loose_entry_that_no_peer_has_survives_a_restart() {
     for _ in 0..3 {
         super::holes::scrub_and_repair(&mut log, &Image::default());
     }
-    assert!(!log.is_unreadable(SHARD, Index(3)));
+    assert!(!log.entries().is_unreadable(SHARD, Index(3)));
 
     let log = super::repair::open_with_peers(close(log), &pool).unwrap().0;
-    assert!(!log.shard(SHARD).is_unlinked() && !log.is_unreadable(SHARD, Index(3)));
+    assert!(!log.shard(SHARD).is_unlinked() && !log.entries().is_unreadable(SHARD, Index(3)));
 }
 
 /// A start takes copies of a shard's first entries for rewritten entries, and forgets their first place.
@@ -127,7 +127,7 @@ fn entry_that_is_read_in_its_first_place_again_survives_a_restart() {
     append_durably(&mut log, SHARD.0, 1, PAYLOAD);
     log.shards.logs[0].committed = Index(1);
     let mut pieces = Vec::new();
-    log.pieces(SHARD, Index(1), 1, &mut pieces);
+    log.entries().pieces(SHARD, Index(1), 1, &mut pieces);
     let mut staged = StagedCopies::default();
     staged.add(0, Index(1), 1, &pieces);
     let (_, patch) = log.writer.append_copies(&mut log.disk, &log.shards, &staged)[0];
@@ -141,7 +141,7 @@ fn entry_that_is_read_in_its_first_place_again_survives_a_restart() {
     for _ in 0..3 {
         super::holes::scrub_and_repair(&mut log, &Image::default());
     }
-    assert!(!log.is_unreadable(SHARD, Index(1)));
+    assert!(!log.entries().is_unreadable(SHARD, Index(1)));
 
     let mut disk = MemDisk::with(close(log), 512, SEGMENT_BYTES);
     assert_eq!(verify(&mut disk, &pool, &options()).unwrap().end, LogEnd::Clean);
@@ -175,7 +175,7 @@ fn entries_return_when_their_sector_reads_again() {
             for _ in 0..2 {
                 super::holes::scrub_and_repair(&mut log, &Image::default());
             }
-            let found = [log.is_unreadable(SHARD, Index(2)), log.is_damaged()];
+            let found = [log.entries().is_unreadable(SHARD, Index(2)), log.is_damaged()];
             assert_eq!(found, [is_damaged; 2], "peers: {has_peers}, at the start: {is_at_start}");
         }
         assert_eq!(read_all(&mut log, SHARD.0, 1 << 20)[1].1, PAYLOAD);

@@ -92,7 +92,7 @@ fn damaged_entry_hides_no_other_and_takes_only_an_equal_copy() {
     }
     log.offer_copy(PEER, &records(1, 1, 3, &[vec![b'y'; format_payload(3).len()]]));
     assert_eq!(repair(&mut log, &Image::default()), []);
-    assert!(log.is_unreadable(shard, Index(3)));
+    assert!(log.entries().is_unreadable(shard, Index(3)));
 
     log.tick_repairs(&mut |_| {});
     let what = "segment 0 at byte 1024: entry 3 of shard 1, from node 3";
@@ -167,9 +167,9 @@ fn sweeps_that_miss_in_turn_give_way_to_reads_for_single_shards() {
     let mut found = Vec::new();
     for shard in [1, 4, 1, 4].map(ShardId) {
         poll(&mut log);
-        assert!(log.sweep_from(shard, Index(2), 1 << 20));
+        assert!(log.fetcher().sweep_from(shard, Index(2), 1 << 20));
         poll(&mut log);
-        found.push(log.is_in_memory(shard, Index(2)));
+        found.push(log.entries().is_in_memory(shard, Index(2)));
     }
     assert_eq!(found, [false, false, true, true]);
 }
@@ -182,7 +182,7 @@ fn second_copy_during_a_repair_in_place_becomes_no_patch() {
     log.disk_mut().image.flip_last(b"payload number 3");
     log.span(ShardId(1), Index(3), 1 << 20);
     repair(&mut log, &Image::default());
-    assert!(log.is_unreadable(ShardId(1), Index(3)));
+    assert!(log.entries().is_unreadable(ShardId(1), Index(3)));
     for _ in 0..10 {
         log.offer_copy(PEER, copy_of(&whole, ShardId(1), id(1, 3)).unwrap());
         submit_and_poll(&mut log);

@@ -252,10 +252,10 @@ fn full_log_patches_the_committed_entry_that_its_lane_waits_for() {
     let whole = log.disk().image.clone();
     log.disk_mut().image.0.get_mut(&0).unwrap()[..512].fill(0);
     super::holes::scrub_and_repair(&mut log, &whole);
-    assert!(log.is_unreadable(QUIET, Index(1)));
+    assert!(log.entries().is_unreadable(QUIET, Index(1)));
     log.span(QUIET, Index(1), 1 << 20);
     super::holes::scrub_and_repair(&mut log, &whole);
-    assert!(!log.is_unreadable(QUIET, Index(1)));
+    assert!(!log.entries().is_unreadable(QUIET, Index(1)));
 }
 
 #[test]

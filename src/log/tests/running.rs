@@ -239,7 +239,11 @@ fn entries_are_counted_within_a_bound_and_the_first_always() {
                 Some(*sum)
             });
             let expected = sums.take_while(|sum| *sum <= bytes_max).count().max(1) as u32;
-            assert_eq!(log.count_within(ShardId(1), Index(from), count, bytes_max), expected, "{from} {bytes_max}");
+            assert_eq!(
+                log.entries().count_within(ShardId(1), Index(from), count, bytes_max),
+                expected,
+                "{from} {bytes_max}"
+            );
         }
     }
 }
@@ -322,7 +326,7 @@ fn corruption_without_peers_makes_only_its_entry_unreadable() {
     segment[64 + 64 + 3] ^= 1;
     assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
     assert_eq!(poll(&mut log), [PollEvent::Damaged, PollEvent::Fetched]);
-    assert!(log.is_damaged() && log.is_unreadable(ShardId(1), Index(1)));
+    assert!(log.is_damaged() && log.entries().is_unreadable(ShardId(1), Index(1)));
     append(&mut log, 1, 1, b"after the damage");
     let reported = submit_and_poll(&mut log);
     let [PollEvent::Repair(crate::log::RepairNote::Failed(what)), PollEvent::Entries(1, _), ..] = &reported[..] else {
@@ -332,7 +336,7 @@ fn corruption_without_peers_makes_only_its_entry_unreadable() {
 
     assert_eq!(log.span(ShardId(1), Index(1), 1 << 20), Span::Fetching);
     assert!(matches!(log.span(ShardId(1), Index(2), 1 << 20), Span::Ready { count: 3, .. }));
-    assert!(log.is_damaged() && log.is_unreadable(ShardId(1), Index(1)));
+    assert!(log.is_damaged() && log.entries().is_unreadable(ShardId(1), Index(1)));
 }
 
 #[test]
@@ -412,7 +416,7 @@ fn lagging_readers_of_several_shards_take_turns() {
                 && let Span::Ready { count, .. } = log.span(ShardId(shard), Index(*next), 1 << 20)
             {
                 let mut bytes = Vec::new();
-                log.pieces(ShardId(shard), Index(*next), count, &mut bytes);
+                log.entries().pieces(ShardId(shard), Index(*next), count, &mut bytes);
                 record::check_append(&bytes.concat(), ShardId(shard), Index(*next)).unwrap();
                 *next += u64::from(count);
                 pieces += 1;

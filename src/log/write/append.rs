@@ -52,7 +52,8 @@ impl BatchWriter {
         ReservedEntry { place, len_bytes }
     }
 
-    /// Gives the reserved entry its header. Returns the position of its shard and that header, unless the log has failed.
+    /// Gives the reserved entry its header. Returns the position of its shard and that header, unless the log has
+    /// failed.
     #[inline]
     pub(in crate::log) fn append_reserved(
         &mut self,

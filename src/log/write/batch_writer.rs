@@ -368,8 +368,8 @@ impl BatchWriter {
         self.spare_chunk.is_some()
     }
 
-    /// Evicts the oldest chunks, so that the next turn finds one for new batches and one for reads. `evict_reads` is the
-    /// last resort, and returns whether it has evicted anything.
+    /// Evicts the oldest chunks, so that the next turn finds one for new batches and one for reads. `evict_reads` is
+    /// the last resort, and returns whether it has evicted anything.
     #[inline]
     pub(in crate::log) fn reclaim_chunks(&mut self, shards: &mut Shards, mut evict_reads: impl FnMut() -> bool) {
         let tail_max = (self.pool.chunk_count() / 2).max(2);
@@ -403,8 +403,8 @@ impl BatchWriter {
         }
     }
 
-    /// Returns whether the limit of writes in flight is reached. A log that writes one batch at a time counts the writes
-    /// that it has joined, if other nodes have committed entries that it has not begun to write.
+    /// Returns whether the limit of writes in flight is reached. A log that writes one batch at a time counts the
+    /// writes that it has joined, if other nodes have committed entries that it has not begun to write.
     pub(in crate::log) fn is_saturated(&self, shards: &Shards) -> bool {
         let is_behind = self.window.backlog() >= WRITES_IN_FLIGHT_MAX && self.holds_back_committed(shards);
         self.in_flight.len() >= WRITES_IN_FLIGHT_MAX || is_behind

@@ -436,6 +436,12 @@ impl WriteHead {
         COPIES_WRITE_BYTES.min(self.segment_bytes / 16) as usize
     }
 
+    /// Returns whether any shard of the log may have a writer. A cluster with bundles has no writers.
+    #[inline]
+    pub(in crate::log) fn has_writers(&self) -> bool {
+        self.version >= batch::NUMBERED_LOG && !self.has_bundles
+    }
+
     /// Gives new batches at least this format version.
     pub(super) fn require_version(&mut self, version: u8) {
         self.version = self.version.max(version);

@@ -110,7 +110,8 @@ impl<D: Disk> Log<D> {
         self.update_state_room(position);
     }
 
-    /// Notes an appended entry. A release counts at once, because its leader has checked that its entries are committed.
+    /// Notes an appended entry. A release counts at once, because its leader has checked that its entries are
+    /// committed.
     #[inline]
     pub(in crate::log) fn note_appended(&mut self, position: usize, header: &RecordHeader) {
         self.shards.logs[position].note_entry(header);

@@ -78,7 +78,7 @@ impl<D: Disk> Log<D> {
         }
         if let Some(sequence) = self.reclaim.last_base
             && self.writer.head().durable >= sequence
-            && !self.read_cache.is_reading(oldest)
+            && !self.reader.is_reading(oldest)
             && !self.writer.indexes().is_writing(oldest)
             && !self.repairs.is_using(oldest)
         {

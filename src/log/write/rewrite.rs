@@ -225,7 +225,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns the length of a segment's copies and bases. `None` if a needed entry is uncommitted or unreadable.
     fn copied_bytes(&self, segment: u32) -> Option<u64> {
-        for damage in self.shard_damage() {
+        for damage in self.entries().shard_damage() {
             let log = &self.shards.logs[self.shards.position_of(damage.shard)];
             if damage.first > log.retention.droppable() && log.segment_of(damage.first) == Some(segment) {
                 return None;
@@ -298,23 +298,23 @@ impl<D: Disk> Log<D> {
                 continue;
             };
             let (shard, last) = (log.shard, extent.last().index);
-            if last > log.committed || self.is_unreadable(shard, from) {
+            if last > log.committed || self.entries().is_unreadable(shard, from) {
                 return Step::Blocked;
             }
             // `span` would also read ahead, into segments that stay.
-            let Span::Ready { count, .. } = self.span_before(shard, from, ENTRY_BYTES_MAX, u64::MAX) else {
+            let Span::Ready { count, .. } = self.fetcher().span_before(shard, from, ENTRY_BYTES_MAX, u64::MAX) else {
                 self.span(shard, from, ENTRY_BYTES_MAX);
                 return Step::Wait;
             };
             let room_bytes =
                 self.writer.head().copies_write_bytes().saturating_sub(job.staged.len_bytes() + RECORD_HEADER_BYTES);
-            let count = self.count_within(shard, from, count.min((last.0 - from.0 + 1) as u32), room_bytes);
-            if !job.staged.is_empty() && self.bytes_of(shard, from, count) > room_bytes {
+            let count = self.entries().count_within(shard, from, count.min((last.0 - from.0 + 1) as u32), room_bytes);
+            if !job.staged.is_empty() && self.entries().bytes_of(shard, from, count) > room_bytes {
                 job.is_staged = true;
                 break;
             }
             let mut pieces = Vec::new();
-            self.pieces(shard, from, count, &mut pieces);
+            self.entries().pieces(shard, from, count, &mut pieces);
             let before_bytes = job.staged.len_bytes();
             job.staged.add(job.next_copy, from, count, &pieces);
             job.passed = Index(from.0 + u64::from(count) - 1);
@@ -333,7 +333,10 @@ impl<D: Disk> Log<D> {
         let is_fragment = next.is_rewritten
             && next.entry_bytes as usize <= self.writer.head().copies_write_bytes() / FRAGMENT_DIVISOR
             && u64::from(next.entry_bytes) <= job.spare_bytes;
-        if is_fragment && job.staged.is_continued_by(job.next_copy, from) && !self.is_unreadable(log.shard, from) {
+        if is_fragment
+            && job.staged.is_continued_by(job.next_copy, from)
+            && !self.entries().is_unreadable(log.shard, from)
+        {
             return Some((from, *next));
         }
         log.last_needed_in(job.segment)?;

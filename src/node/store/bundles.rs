@@ -33,7 +33,8 @@ pub(crate) fn check_log(config: &Config, lane: LaneId, log: &mut Log<impl Disk>)
     }
     let found = base_shows_bundles(log.shard(REGISTRY_SHARD).base_state()).or_else(|| {
         let first = Index(log.last(REGISTRY_SHARD).index.0.saturating_sub(SEARCHED_ENTRIES));
-        log.read_last(REGISTRY_SHARD, first.max(log.first(REGISTRY_SHARD)), |header, _| entry_shows_bundles(header))
+        let first = first.max(log.first(REGISTRY_SHARD));
+        log.fetcher().read_last(REGISTRY_SHARD, first, |header, _| entry_shows_bundles(header))
     });
     let compared = found.map_or(Ok(()), |has_bundles| compare("its log", has_bundles, config));
     compared.map_err(|reason| StartError::DataDirMismatch { path: config.data_dir.clone(), reason })

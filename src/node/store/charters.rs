@@ -44,8 +44,13 @@ pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) 
         if charter.purpose.is_kafka() || !is_reserved && (charter.is_declared() || !may_be_kafka) {
             continue;
         }
-        let has_writer = log.read_has_writer(shard);
-        let why = match derive_purpose(shard, config.shards, has_writer, log.read_last_record(shard).as_deref()) {
+        let has_writer = log.fetcher().read_has_writer(shard);
+        let why = match derive_purpose(
+            shard,
+            config.shards,
+            has_writer,
+            log.fetcher().read_last_record(shard).as_deref(),
+        ) {
             Some(purpose) if purpose.is_kafka() && !charter.is_declared() => {
                 log.set_charter(shard, Charter { purpose, ..charter });
                 continue;

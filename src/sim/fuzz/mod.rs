@@ -299,7 +299,7 @@ fn read_back(log: &mut Log<FuzzDisk>, &RecoveredShard { shard, committed, .. }: 
     let last = log.last(shard).index;
     let mut next = log.first(shard);
     while next <= last {
-        if log.is_unreadable(shard, next) {
+        if log.entries().is_unreadable(shard, next) {
             assert!(next <= committed, "the log has opened without entry {next} of shard {shard}");
             next = next.next();
             continue;
@@ -312,7 +312,7 @@ fn read_back(log: &mut Log<FuzzDisk>, &RecoveredShard { shard, committed, .. }: 
             });
             continue;
         };
-        log.each_header(shard, next, count, |header| {
+        log.entries().each_header(shard, next, count, |header| {
             assert_eq!((header.shard, header.index), (shard.0, next.0), "the log returns a different entry");
             next = next.next();
         });

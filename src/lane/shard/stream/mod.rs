@@ -72,7 +72,7 @@ impl ShardStream {
         if next < log.first(shard) || next > log.last(shard).index {
             return None;
         }
-        log.unreadable_ticks(shard, next).filter(|_| log.unreadable_header(shard, next).is_none())
+        log.entries().unreadable_ticks(shard, next).filter(|_| log.entries().unreadable_header(shard, next).is_none())
     }
 
     /// Notes that the log has dropped entries, all of which are scanned.
@@ -113,11 +113,11 @@ impl ShardStream {
             };
             let count = if let Span::Ready { count, .. } = log.span(shard, next, APPEND_BYTES_MAX) {
                 let count = u64::from(count).min(until.0 - next.0 + 1);
-                log.each_header(shard, next, count as u32, visit);
+                log.entries().each_header(shard, next, count as u32, visit);
                 count
             } else {
                 // The scan needs no payload, so it does not wait for a repair.
-                let Some(header) = log.unreadable_header(shard, next) else { break };
+                let Some(header) = log.entries().unreadable_header(shard, next) else { break };
                 visit(&header);
                 1
             };

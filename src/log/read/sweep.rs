@@ -3,26 +3,20 @@
 //! A sweep finds the entries of every shard in its region. The next sweep continues at the first record that was cut
 //! off, although the disk extents of most shards begin earlier. A sweep reports no damage: it ends there, and the read
 //! for a single shard takes over. That read also fetches rewritten entries, which are out of order.
-//!
-//! An *offset* here counts bytes from the beginning of segment 0.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
-use crate::io::pool::Slice;
-use crate::io::{Disk, DiskRead, SegmentId};
 use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
-use crate::log::Log;
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
 use crate::log::format::record::{self, RecordError, RecordHeader};
 use crate::log::identity::LogIdentity;
-use crate::log::read::GrowingSpan;
-use crate::log::read::cache::{CachedRead, InFlightRead};
 use crate::log::shards::disk_extent::{BatchRange, DiskExtent, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::{ShardLog, Shards};
-use crate::raft::effects::Span;
-use crate::types::{EntryId, Index, ShardId, Term};
+use crate::log::write::batch_writer::BatchWriter;
+use crate::log::write::head::WriteHead;
+use crate::types::{EntryId, Index, ShardId};
 
 /// Room for the padding of a batch and the headers that follow it.
 const SLACK_BYTES: usize = 2 * BLOCK_BYTES_MAX;
@@ -42,9 +36,11 @@ struct SweepCursor {
     next_bytes: usize,
 }
 
+/// The read of one sweep.
 #[derive(Clone, Copy, Debug)]
-struct InFlightSweep {
-    token: u64,
+pub(super) struct SweepRead {
+    pub(super) begin: LogPosition,
+    pub(super) len_bytes: usize,
     start: SweepCursor,
     /// The entry that must be in the region, and its shard. `None` if the sweep continues an earlier sweep.
     expected: Option<(usize, EntryId)>,
@@ -52,7 +48,8 @@ struct InFlightSweep {
 
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
-    in_flight: Option<InFlightSweep>,
+    /// The read in flight, and its token.
+    in_flight: Option<(u64, SweepRead)>,
     /// Where the last sweep has ended.
     cursor: Option<SweepCursor>,
     /// The first index after the cursor, for each shard that the sweeps have met.
@@ -67,69 +64,30 @@ impl Sweeps {
         let places = extent.place..extent.place.plus(extent.len_bytes as usize);
         self.cursor.filter(|cursor| places.contains(&cursor.place) && self.unseen.get(&shard) == Some(&index))
     }
-}
 
-impl<D: Disk> Log<D> {
-    /// Returns the offset of an entry. It may be up to a megabyte too low if the entry is not in memory.
-    pub(crate) fn offset_of(&self, shard: ShardId, index: Index) -> u64 {
-        let position = self.shards.position_of(shard);
-        let mut found = LogPosition::default();
-        let missing = self.visit_extents(position, index, |extent, _| {
-            found = extent.place;
-            false
-        });
-        if missing.is_some() {
-            let extent = &self.shards.logs[position].on_disk_from(index)[0];
-            let cursor = self.read_cache.sweeps.cursor_before(position, index, extent);
-            found = cursor.map_or(extent.place, |cursor| cursor.place);
-        }
-        self.writer.offset_at(found)
+    /// Returns the latest known place in this disk extent that is not after the shard's entry at `index`.
+    pub(super) fn place_before(&self, shard: usize, index: Index, extent: &DiskExtent) -> LogPosition {
+        self.cursor_before(shard, index, extent).map_or(extent.place, |cursor| cursor.place)
     }
 
-    /// Like [`Log::span`], but only for entries that begin before the offset `end`. Starts no read.
-    pub(crate) fn span_before(&mut self, shard: ShardId, from: Index, bytes_max: usize, end: u64) -> Span {
-        if self.writer.has_failed() {
-            return Span::Fetching;
-        }
-        let position = self.shards.position_of(shard);
-        let term = self.shards.logs[position].term_of(from);
-        let mut span = GrowingSpan::new(from, bytes_max);
-        self.visit_extents(position, from, |extent, memory| {
-            extent.term == term.0 && self.writer.offset_at(extent.place) < end && span.take(extent, memory)
-        });
-        let GrowingSpan { count, bytes, .. } = span;
-        self.read_cache.pin(position, EntryId { term, index: from }, Index(from.0 + u64::from(count)));
-        if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
+    pub(super) fn has_missed(&self, shard: usize, id: EntryId) -> bool {
+        self.missed.contains(&(shard, id))
     }
 
-    /// Returns whether an entry is in memory. Starts no read.
-    pub(crate) fn is_in_memory(&self, shard: ShardId, index: Index) -> bool {
-        self.visit_extents(self.shards.position_of(shard), index, |_, _| false).is_none()
+    pub(super) fn is_reading(&self) -> bool {
+        self.in_flight.is_some()
     }
 
-    /// Starts to read about `wanted_bytes` of the log for all shards, from an entry on that is not in memory. Returns
-    /// whether a read has started. Call it again if the entry is still missing after [`crate::log::LogEvent::Fetched`].
-    pub(crate) fn sweep_from(&mut self, shard: ShardId, index: Index, wanted_bytes: usize) -> bool {
-        if self.writer.has_failed() {
-            return false;
-        }
-        let position = self.shards.position_of(shard);
-        let log = &self.shards.logs[position];
-        let Some(&extent) = log.on_disk_from(index).first() else { return false };
-        let id = EntryId { term: Term(extent.term), index };
-        let cache = &mut self.read_cache;
-        let token = cache.next_token;
-        let is_elsewhere = extent.is_rewritten || extent.is_lost() || log.patches.find(id).is_some();
-        if is_elsewhere || cache.sweeps.missed.contains(&(position, id)) {
-            cache.start(&mut self.disk, self.writer.pool(), position, log, index);
-        } else if cache.sweeps.in_flight.is_none() && cache.may_start(position) {
-            self.start_sweep(position, id, &extent, wanted_bytes);
-        }
-        self.read_cache.next_token != token
-    }
-
-    fn start_sweep(&mut self, shard: usize, id: EntryId, extent: &DiskExtent, wanted_bytes: usize) {
-        let continued = self.read_cache.sweeps.cursor_before(shard, id.index, extent);
+    /// Returns the read of about `wanted_bytes` from an entry of this disk extent on.
+    pub(super) fn plan(
+        &self,
+        writer: &BatchWriter,
+        shard: usize,
+        id: EntryId,
+        extent: &DiskExtent,
+        wanted_bytes: usize,
+    ) -> SweepRead {
+        let continued = self.cursor_before(shard, id.index, extent);
         let batch_end = extent.place.plus(extent.batch_bytes as usize);
         let start = continued.unwrap_or(SweepCursor { place: extent.place, batch_end, batch: None, next_bytes: 0 });
         let reach_bytes = match continued {
@@ -139,65 +97,48 @@ impl<D: Disk> Log<D> {
             None => wanted_bytes.max(extent.len_bytes as usize),
         };
         // Later batches may still be in flight.
-        let in_memory = self.writer.recent().oldest_place().unwrap_or(self.writer.head().next);
+        let &WriteHead { next, segment_bytes, block, .. } = writer.head();
+        let in_memory = writer.recent().oldest_place().unwrap_or(next);
         let is_last = in_memory.segment == start.place.segment;
-        let limit = if is_last { in_memory.offset as usize } else { self.disk.segment_bytes() as usize };
-        let block = self.disk.block_bytes();
+        let limit = if is_last { in_memory.offset as usize } else { segment_bytes as usize };
         let begin = LogPosition { offset: start.place.offset - start.place.offset % block as u32, ..start.place };
         let end = (start.place.offset as usize + reach_bytes + SLACK_BYTES).min(limit);
         let len_bytes = (end.next_multiple_of(block) - begin.offset as usize).min(CHUNK_BYTES);
-
-        let cache = &mut self.read_cache;
-        let Some(into) = self.writer.pool().acquire() else { return cache.reject(shard) };
-        let token = cache.next_token;
-        let segment = SegmentId(u64::from(begin.segment));
-        if self.disk.read(DiskRead { token, segment, offset: u64::from(begin.offset), len_bytes, into }).is_err() {
-            return cache.reject(shard);
-        }
-        cache.next_token += 1;
-        cache.in_flight.push(InFlightRead {
-            hole: None,
-            token,
-            shard,
-            index: id.index,
-            begin,
-            len_bytes,
-            disk_extents: Vec::new(),
-        });
-        let expected = continued.is_none().then_some((shard, id));
-        cache.sweeps.in_flight = Some(InFlightSweep { token, start, expected });
+        SweepRead { begin, len_bytes, start, expected: continued.is_none().then_some((shard, id)) }
     }
 
-    /// Finds the entries of a finished read if it is a sweep. Returns whether it is.
-    pub(in crate::log) fn complete_sweep(&mut self, token: u64, bytes: &Slice) -> bool {
-        let cache = &mut self.read_cache;
-        let Some(sweep) = cache.sweeps.in_flight.take_if(|sweep| sweep.token == token) else { return false };
-        let position = cache.in_flight.iter().position(|read| read.token == token);
-        let begin = cache.in_flight.swap_remove(position.expect("a sweep is a read in flight")).begin;
-        let mut walk = Walk { region: ReadRegion { begin, bytes }, shards: &self.shards, found: BTreeMap::new() };
-        let start = sweep.start;
-        let end = walk.run(&self.writer.head().identity, start);
-        let end = end.filter(|end| end.place > start.place || end.next_bytes > start.next_bytes);
+    pub(super) fn started(&mut self, token: u64, read: SweepRead) {
+        assert!(self.in_flight.replace((token, read)).is_none(), "one sweep runs at a time");
+    }
 
-        let sweeps = &mut cache.sweeps;
-        let is_seamless =
-            sweeps.cursor.zip(end).is_some_and(|(old, new)| (start.place..=new.place).contains(&old.place));
+    /// Returns the entries of a finished read by the position of their shard, if that read is a sweep.
+    pub(super) fn finish(
+        &mut self,
+        token: u64,
+        bytes: &[u8],
+        identity: &LogIdentity,
+        shards: &Shards,
+    ) -> Option<BTreeMap<usize, Vec<MemoryExtent>>> {
+        let (_, SweepRead { begin, start, expected, .. }) = self.in_flight.take_if(|(own, _)| *own == token)?;
+        let mut walk = Walk { region: ReadRegion { begin, bytes }, shards, found: BTreeMap::new() };
+        let end = walk.run(identity, start);
+        let end = end.filter(|end| end.place > start.place || end.next_bytes > start.next_bytes);
+        let is_seamless = self.cursor.zip(end).is_some_and(|(old, new)| (start.place..=new.place).contains(&old.place));
         if !is_seamless {
-            sweeps.unseen.clear();
+            self.unseen.clear();
         }
-        sweeps.cursor = end;
+        self.cursor = end;
         for (shard, extents) in &walk.found {
-            sweeps.unseen.extend(extents.last().map(|last| (*shard, Index(last.end()))));
+            self.unseen.extend(extents.last().map(|last| (*shard, Index(last.end()))));
         }
-        let read = CachedRead { begin, extents: walk.found, bytes: bytes.clone(), turn: cache.turn };
-        if let Some((shard, id)) = sweep.expected
-            && read.find_extent(shard, id).is_none()
-        {
-            sweeps.missed.truncate(MISSED_MAX - 1);
-            sweeps.missed.push_front((shard, id));
+        if let Some((shard, id)) = expected {
+            let mut found = walk.found.get(&shard).into_iter().flatten();
+            if !found.any(|extent| extent.term == id.term.0 && (extent.first..extent.end()).contains(&id.index.0)) {
+                self.missed.truncate(MISSED_MAX - 1);
+                self.missed.push_front((shard, id));
+            }
         }
-        cache.cached.push_back(read);
-        true
+        Some(walk.found)
     }
 }
 

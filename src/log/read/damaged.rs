@@ -1,44 +1,42 @@
-//! Entries that the disk has lost or damaged. Only [`super::reread`] reads them again before their repair.
+//! Entries that the disk has lost or damaged. Only the repairer reads them again before their repair.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::io::Disk;
-use crate::log::Log;
+use crate::log::format::record::RecordHeader;
 use crate::log::read::search::DamagedEntries;
-use crate::log::record::RecordHeader;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::patches::subtract;
-use crate::types::{Index, ShardId};
+use crate::types::{EntryId, Index, ShardId, Term};
 
 /// Consecutive entries of one disk extent that cannot be read.
 #[derive(Clone, Debug)]
-pub(super) struct DamagedRead {
-    pub(super) shard: usize,
+pub(in crate::log) struct DamagedRead {
+    pub(in crate::log) shard: usize,
     /// Position of the disk extent.
     extent: LogPosition,
-    pub(super) term: u64,
-    pub(super) indexes: Range<u64>,
+    pub(in crate::log) term: u64,
+    pub(in crate::log) indexes: Range<u64>,
     /// Position of the damage.
-    pub(super) place: LogPosition,
+    pub(in crate::log) place: LogPosition,
     /// Whether the entries have no place on the disk, so that no repair in place brings them back.
     is_lost: bool,
     /// The entry's header, if only its payload is damaged.
-    pub(super) header: Option<RecordHeader>,
+    pub(in crate::log) header: Option<RecordHeader>,
     /// The entries from this index on were requested in the current pass. Requests descend, because a peer may have
     /// dropped the first entries.
-    pub(super) requested_from: u64,
+    requested_from: u64,
     /// Number of ticks since the read, or since the last copy of one of the entries has arrived.
-    pub(super) ticks: u32,
+    pub(in crate::log) ticks: u32,
     /// Number of ticks since a caller last waited for one of the entries.
     unneeded_ticks: u32,
 }
 
 /// All entries that cannot be read.
 #[derive(Debug, Default)]
-pub(in crate::log) struct DamagedReads(pub(super) Vec<DamagedRead>);
+pub(in crate::log) struct DamagedReads(Vec<DamagedRead>);
 
 /// Consecutive unreadable entries of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +44,8 @@ pub(crate) struct ShardDamage {
     pub(crate) shard: ShardId,
     /// The first of them.
     pub(crate) first: Index,
-    /// Number of calls of [`Log::tick_repairs`] in which their repair has made no progress.
+    /// Number of calls of [`Log::tick_repairs`](crate::log::Log::tick_repairs) in which their repair has made no
+    /// progress.
     pub(crate) ticks: u32,
     /// Whether a caller has waited for one of the entries lately.
     pub(crate) is_needed: bool,
@@ -54,12 +53,28 @@ pub(crate) struct ShardDamage {
 
 impl DamagedRead {
     /// Returns whether a caller has ever waited for one of the entries.
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(in crate::log) fn is_awaited(&self) -> bool {
         self.unneeded_ticks < u32::MAX
     }
 
+    /// Returns the patch or the disk extent in which the log reads these entries.
+    pub(in crate::log) fn source(&self, log: &ShardLog) -> Option<DiskExtent> {
+        let index = Index(self.held(log).next()?);
+        log.patches.find(EntryId { term: Term(self.term), index }).or(log.on_disk_from(index).first()).copied()
+    }
+
+    /// Returns the next of these entries that the current pass has not requested.
+    pub(in crate::log) fn next_request(&mut self, among: &Range<u64>) -> Option<EntryId> {
+        let end = self.requested_from.min(among.end);
+        if end <= among.start {
+            return None;
+        }
+        self.requested_from = end - 1;
+        Some(EntryId { term: Term(self.term), index: Index(end - 1) })
+    }
+
     /// Returns the entries that the shard still has in the same disk extent.
-    pub(super) fn held(&self, log: &ShardLog) -> Range<u64> {
+    pub(in crate::log) fn held(&self, log: &ShardLog) -> Range<u64> {
         let first = self.indexes.start.max(log.before.index.next().0);
         let is_in_log = first < self.indexes.end && first <= log.last.index.0;
         let extent = if is_in_log { log.on_disk_from(Index(first)).first() } else { None };
@@ -120,7 +135,7 @@ impl DamagedReads {
     }
 
     /// Forgets the damage of the entries that this patch has.
-    pub(super) fn remove(&mut self, shard: usize, patch: &DiskExtent) {
+    pub(in crate::log) fn remove(&mut self, shard: usize, patch: &DiskExtent) {
         let is_hit = |read: &mut DamagedRead| read.shard == shard && patch.part(read.term, &read.indexes).is_some();
         let hit: Vec<DamagedRead> = self.0.extract_if(.., is_hit).collect();
         for read in hit {
@@ -148,50 +163,58 @@ impl DamagedReads {
         }
     }
 
+    pub(in crate::log) fn get(&self, log: &ShardLog, shard: usize, index: Index) -> Option<&DamagedRead> {
+        Some(&self.0[self.find(log, shard, index)?])
+    }
+
+    pub(in crate::log) fn all(&self) -> &[DamagedRead] {
+        &self.0
+    }
+
+    pub(in crate::log) fn all_mut(&mut self) -> &mut [DamagedRead] {
+        &mut self.0
+    }
+
+    /// Returns each range of unreadable entries that a shard still has.
+    pub(in crate::log) fn by_shard(&self, logs: &[ShardLog]) -> impl Iterator<Item = ShardDamage> {
+        self.0.iter().filter_map(|read| {
+            let log = &logs[read.shard];
+            let first = Index(read.held(log).next()?);
+            Some(ShardDamage { shard: log.shard, first, ticks: read.ticks, is_needed: read.unneeded_ticks <= 2 })
+        })
+    }
+
+    /// Moves the first `count` ranges to the end, and begins another pass in the ranges that were wholly requested.
+    pub(in crate::log) fn rotate(&mut self, count: usize) {
+        let count = count.min(self.0.len());
+        self.0.rotate_left(count);
+        for read in self.0.iter_mut().filter(|read| read.requested_from <= read.indexes.start) {
+            read.requested_from = read.indexes.end;
+        }
+    }
+
     pub(in crate::log) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Forgets the damage in a range whose headers are whole, except in the records whose payload is still wanted.
-    pub(super) fn forget(&mut self, range: Range<LogPosition>, is_wanted: impl Fn(LogPosition) -> bool) {
+    /// Returns whether there was any.
+    pub(in crate::log) fn forget(
+        &mut self,
+        range: Range<LogPosition>,
+        is_wanted: impl Fn(LogPosition) -> bool,
+    ) -> bool {
         let stays = |read: &DamagedRead| read.is_lost || read.header.is_some() && is_wanted(read.place);
-        self.0.retain(|read| !range.contains(&read.place) || stays(read));
+        self.0.extract_if(.., |read| range.contains(&read.place) && !stays(read)).count() > 0
     }
 
     /// Counts a tick, and forgets the entries that have left the log.
-    pub(super) fn tick(&mut self, logs: &[ShardLog]) {
+    pub(in crate::log) fn tick(&mut self, logs: &[ShardLog]) {
         self.0.retain_mut(|read| {
             read.indexes = read.held(&logs[read.shard]);
             read.ticks = read.ticks.saturating_add(1);
             read.unneeded_ticks = read.unneeded_ticks.saturating_add(1);
             !read.indexes.is_empty()
         });
-    }
-}
-
-impl<D: Disk> Log<D> {
-    /// Returns for how many calls of [`Log::tick_repairs`] this entry has been unreadable, if it is.
-    pub(crate) fn unreadable_ticks(&self, shard: ShardId, index: Index) -> Option<u32> {
-        self.damaged_read(shard, index).map(|read| read.ticks)
-    }
-
-    /// Returns the header of an entry whose payload alone is unreadable.
-    pub(crate) fn unreadable_header(&self, shard: ShardId, index: Index) -> Option<RecordHeader> {
-        self.damaged_read(shard, index)?.header
-    }
-
-    pub(super) fn damaged_read(&self, shard: ShardId, index: Index) -> Option<&DamagedRead> {
-        let position = self.shards.position_of(shard);
-        let damaged = &self.read_cache.damaged;
-        Some(&damaged.0[damaged.find(&self.shards.logs[position], position, index)?])
-    }
-
-    /// Returns each range of unreadable entries that a shard still has.
-    pub(crate) fn shard_damage(&self) -> impl Iterator<Item = ShardDamage> {
-        self.read_cache.damaged.0.iter().filter_map(|read| {
-            let log = &self.shards.logs[read.shard];
-            let first = Index(read.held(log).next()?);
-            Some(ShardDamage { shard: log.shard, first, ticks: read.ticks, is_needed: read.unneeded_ticks <= 2 })
-        })
     }
 }

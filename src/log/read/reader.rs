@@ -1,26 +1,23 @@
 //! Entries read back from the disk, for followers and clients that lag behind the recent batches.
 
-mod crowd;
-mod sweep;
-
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use self::crowd::{Crowd, ReadGrant};
-use self::sweep::Sweeps;
 use crate::io::pool::{BufferPool, Chunk, Slice};
 use crate::io::{Disk, DiskError, DiskRead, SegmentId};
 use crate::limits::{CHUNK_BYTES, READS_IN_FLIGHT_MAX};
-use crate::log::Log;
 use crate::log::identity::LogIdentity;
+use crate::log::read::crowd::{Crowd, ReadGrant};
+use crate::log::read::damaged::DamagedReads;
 use crate::log::read::search::DamageCause;
-use crate::log::repair::unreadable::DamagedReads;
+use crate::log::read::sweep::{SweepRead, Sweeps};
 use crate::log::shards::disk_extent::{DiskExtent, FETCH_BYTES, ReadRegion};
 use crate::log::shards::memory_extent::{LogPosition, MemoryExtent};
 use crate::log::shards::{ShardLog, Shards};
-use crate::types::{EntryId, Index};
+use crate::log::write::batch_writer::BatchWriter;
+use crate::types::{EntryId, Index, Term};
 
 /// Read in flight of a region of the log, for one shard.
 #[derive(Debug)]
@@ -33,7 +30,7 @@ struct InFlightRead {
     len_bytes: usize,
     /// Disk extents in the region when the read began. Their entries are still there if they are superseded meanwhile.
     disk_extents: Vec<DiskExtent>,
-    /// The hole from which the read keeps the whole entries as [`ReadCache::left_over`].
+    /// The hole from which the read keeps the whole entries as [`EntryReader::left_over`].
     hole: Option<Range<LogPosition>>,
 }
 
@@ -60,9 +57,10 @@ impl CachedRead {
     }
 }
 
-/// Reads in flight and their results, within a limit of chunks.
+/// The owner of the reads in flight, of their results, and of the damage that they have found. It uses a limited number
+/// of chunks.
 #[derive(Debug)]
-pub(in crate::log) struct ReadCache {
+pub(in crate::log) struct EntryReader {
     in_flight: Vec<InFlightRead>,
     cached: VecDeque<CachedRead>,
     chunks_max: usize,
@@ -74,15 +72,15 @@ pub(in crate::log) struct ReadCache {
     has_rejected: bool,
     /// Shard that was rejected first, and the turn of its last attempt. It goes before the others.
     waiting: Option<(usize, u64)>,
-    pub(in crate::log) damaged: DamagedReads,
+    damaged: DamagedReads,
     /// Whole entries that checks have found in holes, as records.
-    pub(in crate::log) left_over: Vec<u8>,
+    left_over: Vec<u8>,
 }
 
-impl ReadCache {
-    pub(in crate::log) fn new(chunks_max: usize) -> ReadCache {
+impl EntryReader {
+    pub(in crate::log) fn new(chunks_max: usize) -> EntryReader {
         assert!(chunks_max > 0, "reads need a chunk");
-        ReadCache {
+        EntryReader {
             in_flight: Vec::new(),
             cached: VecDeque::new(),
             chunks_max,
@@ -102,6 +100,22 @@ impl ReadCache {
         self.turn += 1;
         self.crowd.begin_turn();
         core::mem::take(&mut self.has_rejected)
+    }
+
+    pub(in crate::log) fn damaged(&self) -> &DamagedReads {
+        &self.damaged
+    }
+
+    pub(in crate::log) fn damaged_mut(&mut self) -> &mut DamagedReads {
+        &mut self.damaged
+    }
+
+    pub(in crate::log) fn take_left_over(&mut self) -> Vec<u8> {
+        core::mem::take(&mut self.left_over)
+    }
+
+    pub(super) fn sweeps(&self) -> &Sweeps {
+        &self.sweeps
     }
 
     /// Returns the token of the oldest read in flight.
@@ -127,7 +141,7 @@ impl ReadCache {
 
     /// Returns the extents from the one that holds the entry on, with their bytes, or `None` if the entry is not
     /// cached. Another region may continue where they end.
-    pub(in crate::log) fn extents_from(
+    pub(super) fn extents_from(
         &self,
         shard: usize,
         id: EntryId,
@@ -142,7 +156,7 @@ impl ReadCache {
     }
 
     /// Keeps cached entries of one term in memory until the turn ends, from `first` up to `end` or to the first gap.
-    pub(in crate::log) fn pin(&mut self, shard: usize, first: EntryId, end: Index) {
+    pub(super) fn pin(&mut self, shard: usize, first: EntryId, end: Index) {
         let mut next = first;
         while next.index < end
             && let Some((region, _)) = self.find(shard, next)
@@ -185,10 +199,6 @@ impl ReadCache {
         if !self.may_start(shard) {
             return false;
         }
-        let Some(into) = pool.acquire() else {
-            self.reject(shard);
-            return false;
-        };
         let block = disk.block_bytes() as u32;
         let place = on_disk.first().expect("entries in memory are not fetched").place;
         let begin = LogPosition { offset: place.offset - place.offset % block, ..place };
@@ -201,17 +211,91 @@ impl ReadCache {
         let disk_extents = &on_disk[..=more];
         let len_bytes = (disk_extents[more].end_offset() - begin.offset).next_multiple_of(block) as usize;
         assert!(len_bytes <= CHUNK_BYTES, "a region and two blocks fit a chunk");
+        let disk_extents = disk_extents.to_vec();
         let token = self.next_token;
-        let segment = SegmentId(u64::from(begin.segment));
-        let read = DiskRead { token, segment, offset: u64::from(begin.offset), len_bytes, into };
-        if disk.read(read).is_err() {
+        self.start_read(disk, pool, InFlightRead { token, shard, index, begin, len_bytes, disk_extents, hole: None })
+    }
+
+    /// Gives a read to the disk. Returns whether there was memory for it, and the disk has accepted it.
+    fn start_read(&mut self, disk: &mut impl Disk, pool: &BufferPool, read: InFlightRead) -> bool {
+        let InFlightRead { token, shard, begin, len_bytes, .. } = read;
+        let segment = SegmentId(begin.segment.into());
+        let request =
+            pool.acquire().map(|into| DiskRead { token, segment, offset: begin.offset.into(), len_bytes, into });
+        if request.is_none_or(|request| disk.read(request).is_err()) {
             self.reject(shard);
             return false;
         }
         self.next_token += 1;
-        let disk_extents = disk_extents.to_vec();
-        self.in_flight.push(InFlightRead { token, shard, index, begin, len_bytes, disk_extents, hole: None });
+        self.in_flight.push(read);
+        assert!(self.in_flight.len() + self.cached.len() <= self.chunks_max, "reads keep to their part of the pool");
         true
+    }
+
+    /// Starts to read an entry that is not in memory, unless it is being read or other shards go first.
+    pub(super) fn fetch(
+        &mut self,
+        disk: &mut impl Disk,
+        writer: &BatchWriter,
+        shard: usize,
+        log: &ShardLog,
+        index: Index,
+    ) {
+        let place = log.on_disk_from(index).first().expect("entries in memory are not fetched").place;
+        let token = self.next_token;
+        let grant = self.crowd.ask(shard, place);
+        match grant {
+            ReadGrant::Single => self.start(disk, writer.pool(), shard, log, index),
+            ReadGrant::Sweep => self.sweep(disk, writer, shard, log, index, FETCH_BYTES as usize),
+            ReadGrant::Wait => self.has_rejected = true,
+        }
+        if self.next_token != token {
+            self.crowd.started(shard, grant);
+        }
+    }
+
+    /// Starts to read about `wanted_bytes` for all shards from this entry on, or that entry alone if no sweep finds it.
+    pub(super) fn sweep(
+        &mut self,
+        disk: &mut impl Disk,
+        writer: &BatchWriter,
+        shard: usize,
+        log: &ShardLog,
+        index: Index,
+        wanted_bytes: usize,
+    ) {
+        let Some(extent) = log.on_disk_from(index).first() else { return };
+        let id = EntryId { term: Term(extent.term), index };
+        let is_elsewhere = extent.is_rewritten || extent.is_lost() || log.patches.find(id).is_some();
+        if is_elsewhere || self.sweeps.has_missed(shard, id) {
+            self.start(disk, writer.pool(), shard, log, index);
+        } else if !self.sweeps.is_reading() && self.may_start(shard) {
+            let sweep @ SweepRead { begin, len_bytes, .. } = self.sweeps.plan(writer, shard, id, extent, wanted_bytes);
+            let token = self.next_token;
+            let read = InFlightRead { token, shard, index, begin, len_bytes, disk_extents: Vec::new(), hole: None };
+            if self.start_read(disk, writer.pool(), read) {
+                self.sweeps.started(token, sweep);
+            }
+        }
+    }
+
+    /// Finds the entries of a finished read if it is a sweep. Returns whether it is.
+    pub(in crate::log) fn complete_sweep(
+        &mut self,
+        token: u64,
+        bytes: &Slice,
+        identity: &LogIdentity,
+        shards: &Shards,
+    ) -> bool {
+        let Some(extents) = self.sweeps.finish(token, bytes, identity, shards) else { return false };
+        let begin = self.take_read(token).begin;
+        self.cached.push_back(CachedRead { begin, bytes: bytes.clone(), extents, turn: self.turn });
+        true
+    }
+
+    fn take_read(&mut self, token: u64) -> InFlightRead {
+        let position = self.in_flight.iter().position(|read| read.token == token);
+        self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"))
     }
 
     /// Returns whether a read for this shard may start now. It needs room, and no other shard may have waited longer.
@@ -278,9 +362,7 @@ impl ReadCache {
         identity: &LogIdentity,
         shards: &mut Shards,
     ) -> Vec<(Option<LogPosition>, DiskError)> {
-        let position = self.in_flight.iter().position(|fetching| fetching.token == token);
-        let InFlightRead { shard, index, begin, disk_extents, hole, .. } =
-            self.in_flight.swap_remove(position.expect("a disk finishes only reads in flight"));
+        let InFlightRead { shard, index, begin, disk_extents, hole, .. } = self.take_read(token);
         let log = &mut shards.logs[shard];
         let found = ReadRegion { begin, bytes: &bytes }.find(identity, log.shard, &disk_extents);
         let mut errors = Vec::new();
@@ -335,23 +417,5 @@ impl ReadCache {
     pub(in crate::log) fn len_bytes(&self, token: u64) -> usize {
         let fetching = self.in_flight.iter().find(|fetching| fetching.token == token);
         fetching.expect("a disk finishes only reads in flight").len_bytes
-    }
-}
-
-impl<D: Disk> Log<D> {
-    /// Starts to read an entry that is not in memory, unless it is being read or other shards go first.
-    pub(in crate::log) fn fetch(&mut self, shard: usize, index: Index) {
-        let log = &self.shards.logs[shard];
-        let place = log.on_disk_from(index).first().expect("entries in memory are not fetched").place;
-        let token = self.read_cache.next_token;
-        let grant = self.read_cache.crowd.ask(shard, place);
-        match grant {
-            ReadGrant::Single => self.read_cache.start(&mut self.disk, self.writer.pool(), shard, log, index),
-            ReadGrant::Sweep => _ = self.sweep_from(log.shard, index, FETCH_BYTES as usize),
-            ReadGrant::Wait => self.read_cache.has_rejected = true,
-        }
-        if self.read_cache.next_token != token {
-            self.read_cache.crowd.started(shard, grant);
-        }
     }
 }
