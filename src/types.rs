@@ -5,6 +5,7 @@ mod change;
 mod charter;
 mod checksum;
 mod histogram;
+mod level;
 mod members;
 mod printable;
 #[cfg_attr(not(internals), doc(hidden))]
@@ -23,6 +24,7 @@ pub(crate) use self::checksum::crc32c_of_parts;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
 pub use self::histogram::Histogram;
+pub use self::level::ClusterLevel;
 pub use self::members::NodeSet;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::members::{Members, StoreTags};

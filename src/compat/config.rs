@@ -28,6 +28,10 @@ pub(crate) fn parse(text: &str) -> Result<Config, String> {
             }
         }
     }
+    if table.get_mut().remove("compatible_with").is_some() {
+        let remedy = "remove it, and run `plimsoll way-back hold 0.1.3` to keep a downgrade possible";
+        warnings.push(format!("compatible_with has no effect any more; {remedy}"));
+    }
     Ok(Config { warnings, ..convert(text, table)? })
 }
 

@@ -73,9 +73,6 @@ impl EngineConfig {
 impl Config {
     /// Refuses a way back beside bundles, which no earlier release reads.
     pub(super) fn check_bundles(&self) -> Result<(), ConfigError> {
-        if self.engine.bundles && self.compatible_with.is_some() {
-            return Err(invalid("compatible_with", "is set, but no earlier release reads engine.bundles; remove it"));
-        }
         Ok(())
     }
 }

@@ -73,9 +73,6 @@ pub struct Config {
     /// Whether this node joins an existing cluster if its data directory is empty. Otherwise all members create one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub join: bool,
-    /// The earlier release that must still open this node's data. The node holds newer formats back. In a file,
-    /// this key locks out the programs of that release; `plimsoll way-back hold` does not.
-    pub compatible_with: Option<CompatibleRelease>,
     /// All nodes, this one included. They vote when the cluster is created. Afterwards, `plimsoll members` changes the
     /// voters, and this list only says where each node is.
     #[serde(default, rename = "member")]
@@ -204,7 +201,6 @@ impl Config {
             rdma: RdmaConfig::default(),
             memory: MemoryConfig::default(),
             join: false,
-            compatible_with: None,
             warnings: Vec::new(),
             admin: AdminConfig::default(),
             kafka: KafkaConfig::default(),

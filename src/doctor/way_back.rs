@@ -1,22 +1,24 @@
-//! The hold on the way back to an earlier release.
+//! The way back to the last release.
 
 use super::Report;
 use crate::config::Config;
-use crate::node::trial::{hold_file, read_hold};
+use crate::node::trial::read_level;
+use crate::types::ClusterLevel;
 
 const TOPIC: &str = "way back";
 
 pub(super) fn examine(config: &Config, report: &mut Report) {
-    if let Some(release) = config.compatible_with {
-        let found = format!("compatible_with holds it for release {release}, whose programs cannot read this file");
-        report.suboptimal(TOPIC, found, format!("run `plimsoll way-back hold {release}`, and remove the key"));
-    }
-    match read_hold(config) {
-        Ok(Some(release)) => {
-            report.ok(TOPIC, format!("{} holds it for release {release}", hold_file(config).display()))
-        }
-        Ok(None) if config.compatible_with.is_none() => report.ok(TOPIC, "not held: the node may begin new formats"),
-        // An invalid file is among the reasons why the node would not start.
-        Ok(None) | Err(_) => {}
-    }
+    // An unreadable directory is among the reasons why the node would not start.
+    let Ok(standing) = read_level(config) else { return };
+    let last = ClusterLevel::Last;
+    let found = if standing.cluster > last {
+        format!("closed: the cluster has the level of release {}", standing.cluster)
+    } else if standing.is_held {
+        format!("held for release {last}")
+    } else if standing.has_earlier_engine {
+        format!("not held: open to release {last} until this node's engine is upgraded")
+    } else {
+        "not held: it closes once all members run this release".to_owned()
+    };
+    report.ok(TOPIC, found);
 }

@@ -13,7 +13,7 @@ use super::options::LeadershipOptions;
 use super::port::StreamPort;
 use super::stuck::SubmitWatch;
 use super::submits::SubmitPath;
-use crate::types::{NodeSet, Time};
+use crate::types::{ClusterLevel, NodeSet, Time};
 use crate::wire::client::{LeaseReport, LeaseRequest, PaceReport, SaveReport};
 use crate::wire::engine::{EngineCard, EngineNote, EngineProgress, EngineState};
 
@@ -142,6 +142,7 @@ impl Lease {
             resync: ledger.resync_receipt,
             figures: self.meter.measure(now, ledger, &state.progress, &state.latencies),
             card: EngineCard { round: ledger.audit.round, digest: ledger.audit.own, address: ledger.address },
+            level: ClusterLevel::Own as u64,
         };
     }
 

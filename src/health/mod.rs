@@ -167,6 +167,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 /// Notes whether an engine leads, and whether another engine could take over. Only shard 0 reports engines.
 fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::EngineDiverged, evidence.reports().flat_map(|report| report.diverged.iter()).collect());
+    verdict.blame(Problem::EngineRefused, evidence.select(|witness| witness.has(Symptom::EngineRefused)));
     verdict.blame(Problem::TablesDiffer, evidence.select(|witness| witness.has(Symptom::TablesDiffer)));
     verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
     verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));

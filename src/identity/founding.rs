@@ -9,9 +9,10 @@
 //! different backups reject each other before any election. The first leader draws the lower half, so that two restores
 //! of one backup differ. Until a node knows the lower half, it states a *provisional* id, in which that half is 0.
 
-use crate::types::{FoundingId, Index, NodeId, NodeSet};
+use super::level::LevelStanding;
+use crate::types::{ClusterLevel, FoundingId, Index, NodeId, NodeSet};
 use crate::wire::founding::Origin;
-use crate::wire::hello::HelloError;
+use crate::wire::hello::{HelloError, Versions};
 
 /// The beginning of a restored or imported cluster. All its first nodes have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +33,10 @@ pub(crate) struct SavedFounding {
     pub(crate) exists: bool,
     /// Whether an engine of the cluster has ever held a lease.
     pub(crate) has_takeover: bool,
+    pub(crate) level: LevelStanding,
 }
 
-/// A node's knowledge of its cluster's founding. All lanes of the node share it.
+/// A node's knowledge of its cluster's founding and level. All lanes of the node share it.
 #[derive(Clone, Debug, Default)]
 pub struct FoundingState {
     pub(crate) saved: SavedFounding,
@@ -49,6 +51,8 @@ pub struct FoundingState {
     is_older_copy: bool,
     /// Peers that have exchanged a greeting with this process, accepted or not.
     greeted: NodeSet,
+    /// Peers that ran the last release when they connected last.
+    pub(crate) earlier_peers: NodeSet,
 }
 
 impl FoundingState {
@@ -124,7 +128,11 @@ impl FoundingState {
     }
 
     /// Records a new connection with a peer.
-    pub(crate) fn connected(&mut self, peer: NodeId) {
+    pub(crate) fn connected(&mut self, peer: NodeId, versions: Versions) {
+        self.earlier_peers = self.earlier_peers.without(peer);
+        if ClusterLevel::from_number(versions.wire_max.into()) == ClusterLevel::Last {
+            self.earlier_peers.insert(peer);
+        }
         self.rival.take_if(|(rival, _)| *rival == peer);
     }
 }
@@ -174,7 +182,7 @@ mod tests {
         let (mut dialer, mut acceptor) = (node(5), node(6));
         dialer.rejected_by(PEER, over_the_wire(acceptor.review(PEER, dialer.origin(), Ok(()))));
         assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
-        acceptor.connected(PEER);
+        acceptor.connected(PEER, Versions::OWN);
         assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
     }
 

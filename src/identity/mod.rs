@@ -1,6 +1,7 @@
 //! Identity of one end of a link: its greetings, and the peers that it accepts.
 
 mod founding;
+pub(crate) mod level;
 
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -9,7 +10,7 @@ use core::fmt;
 
 pub use self::founding::FoundingState;
 pub(crate) use self::founding::{RestoredStart, SavedFounding};
-use crate::types::{ClusterId, Incarnation, LaneId, NodeId, StoreId};
+use crate::types::{ClusterId, ClusterLevel, Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, Hello, HelloError, NODE_WIRE_MIN, Versions, Welcome};
 use crate::wire::settings::ClusterSettings;
@@ -95,6 +96,7 @@ impl Identity {
         let verdict = self.check_peer(hello).and_then(|found| {
             // Only the node with the lower id dials. Otherwise each pair would have two connections.
             let (index, alive) = find(found).filter(|_| found < self.node).ok_or(HelloError::UnknownNode { found })?;
+            check_level(registry, hello.extensions.versions)?;
             registry.check(found, hello.store, incarnation)?;
             // A second process runs on a copy of the data directory.
             let is_second =
@@ -112,7 +114,10 @@ impl Identity {
         registry: &dyn PeerRegistry,
     ) -> Result<(), HelloError> {
         let Extensions { incarnation, origin, .. } = welcome.extensions;
-        let verdict = self.check_welcome(peer, welcome).and_then(|()| registry.check(peer, welcome.store, incarnation));
+        let verdict = self
+            .check_welcome(peer, welcome)
+            .and_then(|()| check_level(registry, welcome.extensions.versions))
+            .and_then(|()| registry.check(peer, welcome.store, incarnation));
         registry.review(peer, origin, verdict)
     }
 
@@ -139,6 +144,11 @@ impl Identity {
     }
 }
 
+/// Rejects a peer whose release is below the level of the cluster.
+fn check_level(registry: &dyn PeerRegistry, stated: Versions) -> Result<(), HelloError> {
+    check_versions(Versions { wire_min: registry.level() as u8, ..Versions::OWN }, stated)
+}
+
 fn check_versions(accepted: Versions, stated: Versions) -> Result<(), HelloError> {
     if accepted.common_wire(&stated).is_none() {
         let range = |versions: Versions| (versions.wire_min, versions.wire_max);
@@ -157,6 +167,11 @@ pub trait PeerRegistry: fmt::Debug {
     /// Returns this node's knowledge of its cluster's founding, for a greeting.
     fn origin(&self) -> Origin {
         Origin::UNKNOWN
+    }
+
+    /// Returns the level of the cluster, as far as this node knows.
+    fn level(&self) -> ClusterLevel {
+        ClusterLevel::Last
     }
 
     /// Returns the final verdict on a greeting of `peer`, given the verdict of all other checks. Rejects a peer of

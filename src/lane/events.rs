@@ -55,6 +55,8 @@ pub enum EngineEvent {
     Ended,
     /// The engine beside this node has not renewed its lease for this time.
     Silent(Duration),
+    /// The engine beside this node has a library below the level of the cluster, and gets no lease.
+    Refused,
     /// This node passes shard 0 to the node, while its own engine is in the state.
     LeadPassed(NodeId, EngineState),
 }
@@ -67,6 +69,10 @@ impl fmt::Display for EngineEvent {
             EngineEvent::Silent(timeout) => write!(
                 f,
                 "the engine beside this node has been silent for {timeout:?}, and counts as absent; check its process"
+            ),
+            EngineEvent::Refused => f.write_str(
+                "refused the engine beside this node, because its library is older than the cluster's level; rebuild \
+                 the engine with the library of this release, and restart it",
             ),
             EngineEvent::LeadPassed(to, own) => {
                 write!(f, "passes the lead to the engine of node {to}; the engine beside this node is {}", own.name())

@@ -2,7 +2,7 @@
 
 use crate::identity::FoundingState;
 use crate::io::LinkFallback;
-use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::types::{ClusterLevel, Incarnation, NodeId, NodeSet};
 
 /// The node around a lane: see [`Observer::host`](super::Observer::host). No record waits for these calls.
 pub trait LaneHost {
@@ -34,6 +34,9 @@ pub trait LaneHost {
 
     /// Calls `change` with the node's knowledge of its cluster's founding.
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState));
+
+    /// Returns the level of the cluster that this node will know after a crash.
+    fn durable_level(&self) -> ClusterLevel;
 
     /// Returns whether this node, whose lane has no entries, may help to elect a leader with an empty log.
     fn allows_founding(&mut self) -> bool;
@@ -72,6 +75,10 @@ impl LaneHost for FixedHost {
 
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
         change(&mut self.founding);
+    }
+
+    fn durable_level(&self) -> ClusterLevel {
+        self.founding.saved.level.cluster
     }
 
     fn allows_founding(&mut self) -> bool {

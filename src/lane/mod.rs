@@ -47,7 +47,7 @@ use crate::io::{ClientTransport, Clock, Disk, DiskError, Parker, PeerTransport};
 use crate::log::{LogUsage, RepairNote};
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, RoleChange};
-use crate::types::{Index, LaneId, Members, NodeId, ShardId};
+use crate::types::{ClusterLevel, Index, LaneId, Members, NodeId, ShardId};
 
 /// The environment of a lane, as one type parameter.
 pub trait Platform {
@@ -132,6 +132,11 @@ pub trait Observer {
     /// This node reaches too few nodes that can write, and transfers the leadership of a shard to `to`.
     fn leader_blocked(&mut self, shard: ShardId, to: NodeId) {
         let _ = (shard, to);
+    }
+
+    /// The cluster has risen to this level, so no node can return to an earlier release.
+    fn level_rose(&mut self, level: ClusterLevel) {
+        let _ = level;
     }
 
     /// A request was rejected, because the cluster has bundles, or because it has none.

@@ -110,6 +110,7 @@ impl<P: Platform> Lane<P> {
             numbered.map(|(position, shard)| Shard::new(position, &options, shard, now)).collect();
         assert!(shards.is_sorted_by_key(|shard| shard.id), "a lane finds its shards by binary search");
         let mut context = Context::new(now, options, log, observer, shards.len());
+        context.refresh_level();
         context.large_records.waiting_max = client_transport.retried_frames_max();
         for shard in &mut shards {
             shard.load_charter(&mut context);
@@ -273,6 +274,7 @@ impl<P: Platform> Lane<P> {
         tick(shards, cx, idle, link);
         if health.is_due(cx.now) {
             peers.founding.advance(shards, cx, link);
+            peers.level.advance(shards, cx, link);
         }
         health.run(shards, cx, !turn_stats.was_busy());
         if cx.are_engines_due() {

@@ -14,7 +14,7 @@ use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::log::DoubtfulStarts;
-use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::types::{ClusterLevel, Incarnation, NodeId, NodeSet};
 
 pub(super) struct NodeHost {
     pub(super) incarnation: u32,
@@ -59,6 +59,10 @@ impl LaneHost for NodeHost {
 
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
         self.peers.founding.update(&self.event_sender, change);
+    }
+
+    fn durable_level(&self) -> ClusterLevel {
+        self.peers.founding.durable_level().cluster
     }
 
     fn allows_founding(&mut self) -> bool {

@@ -44,7 +44,7 @@ use crate::os::random::random_u64;
 use crate::os::reactor::Reactor;
 use crate::raft::COMMIT_NOTICE;
 use crate::ring::transport::RingClientTransport;
-use crate::types::{Incarnation, LaneId, Members, NodeId, NodeSet, ShardId, StoreId};
+use crate::types::{ClusterLevel, Incarnation, LaneId, Members, NodeId, NodeSet, ShardId, StoreId};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 use crate::wire;
@@ -139,6 +139,10 @@ impl PeerRegistry for LanePeerRegistry {
         self.records.founding.origin()
     }
 
+    fn level(&self) -> ClusterLevel {
+        self.records.founding.level().cluster
+    }
+
     fn review(&self, peer: NodeId, theirs: Origin, verdict: Result<(), HelloError>) -> Result<(), HelloError> {
         let founding = &self.records.founding;
         let verdict = founding.update(&self.event_sender, |state| state.review(peer, theirs, verdict));
@@ -163,7 +167,7 @@ impl PeerRegistry for LanePeerRegistry {
             // Fails if the node is gone.
             let _ = self.event_sender.send(LaneEvent::PeersChanged);
         }
-        self.records.founding.update(&self.event_sender, |state| state.connected(peer));
+        self.records.founding.update(&self.event_sender, |state| state.connected(peer, extensions.versions));
         self.met.set(self.met.get().union(NodeSet::from_iter([peer])));
         self.announced.set(0);
         self.lifelines.connected(peer, &extensions);

@@ -80,7 +80,7 @@ pub use self::stopper::Stopper;
 use self::store::devices::ClaimedDevices;
 use self::store::identity::DataDir;
 pub use self::store::verify;
-pub use self::store::way_back::{hold_way_back, unhold_way_back};
+pub use self::store::way_back::{forget_earlier_engine, hold_way_back, unhold_way_back};
 use self::supervisor::Supervisor;
 pub use self::tls::authority;
 use self::tls::credentials::SharedSecurity;
@@ -128,7 +128,6 @@ impl Node {
 
     fn start_on(config: Config, may_format: bool) -> Result<Node, StartError> {
         config.check().map_err(StartError::Config)?;
-        let config = store::way_back::with_hold(config).map_err(StartError::Config)?;
         let cores = CoreReservation::new(&config.cpu.cores);
         // Every thread that the start creates inherits this.
         let _off_lane_cores = OffLaneCores::new();
@@ -139,9 +138,6 @@ impl Node {
     fn start_threads(config: Arc<Config>, may_format: bool, cores: CoreReservation) -> Result<Node, StartError> {
         for warning in &config.warnings {
             log(Level::Warning, format_args!("configuration: {warning}"));
-        }
-        if let Some(release) = config.compatible_with {
-            log(Level::Info, format_args!("this node holds back the formats that release {release} cannot read"));
         }
         let security = SharedSecurity::load(&config).map_err(StartError::Security)?;
         let (sockets, handshakes) = listen_on_all_lanes(&config, security.as_ref())?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use super::roster::MemberLoader;
-use super::store::way_back::with_hold;
 use super::tls::credentials::{CheckedSecurity, SharedSecurity};
 use super::tls::dial::PEER_TIMEOUT;
 use super::tls::probe::{self, LostPeers};
@@ -92,7 +91,6 @@ impl Reloader {
             return Err(invalid("", INHERITED));
         }
         let running = self.members.roster.config();
-        let config = &with_hold(config.clone())?;
         // The node still knows the members that the file lacks.
         let merged = Config { members: self.members.roster.check(config)?.members, ..config.clone() };
         let checked = match (&self.security, config.security.is_enabled()) {

@@ -19,6 +19,7 @@ use super::roster::Roster;
 use super::stopper::Stopper;
 use super::store::devices::LogDevices;
 use super::store::identity::DataDir;
+use super::store::way_back::HOLD_PERIOD;
 use super::tls::credentials::SharedSecurity;
 use super::tls::handshakes::Handshakes;
 use crate::config::Config;
@@ -28,7 +29,7 @@ use crate::metrics::LaneMetrics;
 use crate::os::affinity::CoreReservation;
 use crate::os::fork;
 use crate::ring::transport::AttachQueue;
-use crate::types::{LaneId, Members};
+use crate::types::{ClusterLevel, LaneId, Members};
 use crate::watermark::table::WatermarkTable;
 
 /// Time after which the number of the data directory rises first. It doubles with each rise, up to [`RAISE_AFTER_MAX`].
@@ -134,6 +135,11 @@ impl Supervisor {
         queues.sort_by_key(|&(lane, _)| lane);
         self.stopper.attach_queues = Arc::new(queues.into_iter().map(|(_, queue)| queue).collect());
         outcome?;
+        let founding = &self.data_dir.peers.founding;
+        // An engine of the last release is noted before an operator can look for that note.
+        if founding.durable_level() != founding.level() {
+            self.write_peers();
+        }
         self.data_dir.mark_complete()
     }
 
@@ -170,23 +176,25 @@ impl Supervisor {
         let mut raise_after = RAISE_AFTER_MIN;
         let mut raise_at = Instant::now() + raise_after;
         loop {
-            let event =
-                match self.events.recv_timeout(raise_at.saturating_duration_since(Instant::now()).min(PRESENCE_PERIOD))
-                {
-                    Ok(event) => event,
-                    Err(RecvTimeoutError::Timeout) => {
-                        self.data_dir.check_presence();
-                        report_long_fork();
-                        if Instant::now() >= raise_at {
-                            self.raise_incarnation();
-                            raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
-                            raise_at = Instant::now() + raise_after;
-                        }
-                        continue;
+            let has_holds = self.data_dir.peers.founding.level().cluster == ClusterLevel::Last;
+            let period = if has_holds { HOLD_PERIOD } else { PRESENCE_PERIOD };
+            let event = match self.events.recv_timeout(raise_at.saturating_duration_since(Instant::now()).min(period)) {
+                Ok(event) => event,
+                Err(RecvTimeoutError::Timeout) => {
+                    self.data_dir.check_presence();
+                    self.data_dir.reread_holds();
+                    report_long_fork();
+                    if Instant::now() >= raise_at {
+                        self.raise_incarnation();
+                        raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
+                        raise_at = Instant::now() + raise_after;
+                        self.repeat_failed_level();
                     }
-                    // The channel closes when the last lane's thread has ended, by a panic or otherwise.
-                    Err(RecvTimeoutError::Disconnected) => break,
-                };
+                    continue;
+                }
+                // The channel closes when the last lane's thread has ended, by a panic or otherwise.
+                Err(RecvTimeoutError::Disconnected) => break,
+            };
             match event {
                 LaneEvent::PeersChanged => self.write_peers(),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),
@@ -213,6 +221,14 @@ impl Supervisor {
                 Level::Warning,
                 format_args!("{error}; peers cannot recognise copies of the directory made from now on"),
             );
+        }
+    }
+
+    /// Saves the level again if that has failed, because the node does not use a level that it could forget.
+    fn repeat_failed_level(&self) {
+        let founding = &self.data_dir.peers.founding;
+        if founding.durable_level().cluster != founding.level().cluster {
+            self.write_peers();
         }
     }
 

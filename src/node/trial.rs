@@ -12,8 +12,8 @@ use super::kafka;
 use super::listen::{listen, listen_for_admin};
 use super::running::RunningNode;
 use super::store::devices::ClaimedDevices;
+pub(crate) use super::store::founding::read_level;
 use super::store::identity::DataDir;
-pub(crate) use super::store::way_back::{hold_file, read_hold};
 use super::tls::credentials::SharedSecurity;
 use crate::config::Config;
 use crate::types::LaneId;
@@ -35,7 +35,6 @@ pub(crate) fn check_start(config: &Config) -> Vec<StartError> {
         config.engine.socket.as_deref().map_or(Ok(()), |path| check_socket(path, running)),
         ClaimedDevices::check(config, running),
         DataDir::check(config),
-        read_hold(config).map(drop).map_err(StartError::Config),
     ];
     results.into_iter().filter_map(Result::err).collect()
 }

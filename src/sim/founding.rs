@@ -12,7 +12,7 @@ use super::trace::TraceEvent;
 use crate::identity::FoundingState;
 use crate::identity::{PeerRecords, PeerRegistry};
 use crate::types::random::Random;
-use crate::types::{FoundingId, Incarnation, NodeId, StoreId};
+use crate::types::{ClusterLevel, FoundingId, Incarnation, NodeId, StoreId};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
 
@@ -38,6 +38,10 @@ impl PeerRegistry for SimRegistry {
         self.founding.borrow().origin()
     }
 
+    fn level(&self) -> ClusterLevel {
+        self.founding.borrow().saved.level.cluster
+    }
+
     fn review(&self, peer: NodeId, theirs: Origin, verdict: Result<(), HelloError>) -> Result<(), HelloError> {
         self.founding.borrow_mut().review(peer, theirs, verdict)
     }
@@ -48,7 +52,7 @@ impl PeerRegistry for SimRegistry {
 
     fn connected(&self, peer: NodeId, store: StoreId, extensions: Extensions) {
         self.records.connected(peer, store, extensions);
-        self.founding.borrow_mut().connected(peer);
+        self.founding.borrow_mut().connected(peer, extensions.versions);
     }
 
     fn pin(&self, peer: NodeId) {
@@ -89,6 +93,7 @@ impl Environment {
         let peers = self.plan.members_of(node).filter(|peer| *peer != node).map(node_id).collect();
         let founding = &self.nodes[node].founding;
         founding.replace_with(|before| FoundingState::new(before.saved, peers));
+        founding.borrow_mut().saved.level.is_held = self.plan.holding_node() == Some(node);
     }
 
     /// Replaces the disk of a stopped node by an empty one.

@@ -4,7 +4,7 @@ use super::environment::SharedEnvironment;
 use crate::identity::FoundingState;
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
-use crate::types::{Incarnation, NodeId, NodeSet};
+use crate::types::{ClusterLevel, Incarnation, NodeId, NodeSet};
 
 pub(super) struct SimHost {
     pub(super) env: SharedEnvironment,
@@ -44,6 +44,10 @@ impl LaneHost for SimHost {
 
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
         change(&mut self.env.borrow().nodes[self.node].founding.borrow_mut());
+    }
+
+    fn durable_level(&self) -> ClusterLevel {
+        self.env.borrow().nodes[self.node].founding.borrow().saved.level.cluster
     }
 
     fn allows_founding(&mut self) -> bool {

@@ -52,6 +52,7 @@ mod heartbeats;
 mod history;
 mod host;
 mod journal;
+mod level;
 mod lifelines;
 mod link_drill;
 mod members;

@@ -182,6 +182,7 @@ impl Oracle {
         let messages = match wire::peer::decode(frame) {
             Ok(messages) => messages,
             Err(_) if wire::incarnation::decode(frame).is_ok() || FoundingNote::decode(frame).is_ok() => return,
+            Err(_) if wire::level::LevelNote::decode(frame).is_ok() => return,
             Err(_) if wire::repair::RepairMessage::decode(frame).is_ok() => return,
             Err(_) if wire::engine::EngineMessage::decode(frame).is_ok() => return,
             Err(malformed) => {

@@ -28,6 +28,7 @@ impl Simulator {
     /// Runs all phases. The oracle holds the first violation.
     pub(super) fn run(&mut self) {
         self.run_and_check();
+        self.check_level();
         self.check_founding();
     }
 

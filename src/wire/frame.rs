@@ -59,6 +59,8 @@ pub enum FrameKind {
     Repair = 20,
     /// The state of the engine beside a node, or a read index for that engine: [`super::engine`].
     Engine = 21,
+    /// The level that a peer allows, and the level of its cluster: `wire/level.rs`.
+    Level = 22,
 }
 
 impl FrameKind {
@@ -73,6 +75,7 @@ impl FrameKind {
                 | FrameKind::Relay
                 | FrameKind::Repair
                 | FrameKind::Engine
+                | FrameKind::Level
         )
     }
 
@@ -93,6 +96,7 @@ impl FrameKind {
             17 => FrameKind::Relay,
             20 => FrameKind::Repair,
             21 => FrameKind::Engine,
+            22 => FrameKind::Level,
             _ => return Err(DecodeError::Field("kind")),
         })
     }

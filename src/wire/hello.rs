@@ -53,14 +53,14 @@ use super::founding::Origin;
 use super::frame::{self, FrameKind};
 use super::settings::ClusterSettings;
 use crate::limits::{LANES_MAX, LOG_FORMAT_VERSION, SHARDS_MAX};
-use crate::types::{ClusterId, FoundingId, Incarnation, LaneId, NodeId, StoreId};
+use crate::types::{ClusterId, ClusterLevel, FoundingId, Incarnation, LaneId, NodeId, StoreId};
 
 /// Length of every greeting's frame.
 pub const GREETING_BYTES: usize = crate::limits::FRAME_HEADER_BYTES + frame::ROW_BYTES;
 
 /// The oldest wire version of a node that this build works with, as its peer or as its client. Release 0.1.3 has it. A
 /// node still serves clients of all versions in [`Versions::OWN`].
-pub(crate) const NODE_WIRE_MIN: u8 = 7;
+pub(crate) const NODE_WIRE_MIN: u8 = ClusterLevel::Last as u8;
 
 /// Versions that a build supports.
 ///
@@ -76,7 +76,8 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const OWN: Versions = Versions { wire_min: 1, wire_max: 7, format_max: LOG_FORMAT_VERSION };
+    pub const OWN: Versions =
+        Versions { wire_min: 1, wire_max: ClusterLevel::Own as u8, format_max: LOG_FORMAT_VERSION };
 
     /// Returns the newest version of the wire protocol that both builds support.
     pub fn common_wire(&self, other: &Versions) -> Option<u8> {
@@ -188,7 +189,7 @@ pub enum HelloError {
     #[error(
         "wire versions {} to {} are supported here, the hello offers {} to {}; {}",
         .expected.0, .expected.1, .found.0, .found.1,
-        if .found.1 < NODE_WIRE_MIN { "upgrade that node to 0.1.3 first" } else { "upgrade the older build" }
+        upgrade_step(.found.1)
     )]
     Version { expected: (u8, u8), found: (u8, u8) },
     /// The connection is plain, and only sealed ones are accepted.
@@ -214,6 +215,15 @@ pub enum HelloError {
 impl HelloError {
     /// The certificate has no role for this port. Users match this enum, so it gains no variant.
     pub(crate) const NO_ROLE: HelloError = HelloError::Unknown { reason: 15 };
+}
+
+/// Returns the remedy for an end whose newest wire version is not accepted.
+fn upgrade_step(wire_max: u8) -> &'static str {
+    match wire_max {
+        ..NODE_WIRE_MIN => "upgrade that node to 0.1.3 first",
+        NODE_WIRE_MIN => "the cluster has left the level of release 0.1.3, so upgrade that node",
+        _ => "upgrade the older build",
+    }
 }
 
 fn describe_other(reason: u64) -> impl fmt::Display {

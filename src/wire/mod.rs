@@ -29,6 +29,7 @@ pub mod frame;
 pub(crate) mod heartbeat;
 pub mod hello;
 pub mod incarnation;
+pub(crate) mod level;
 pub(crate) mod node_settings;
 pub mod peer;
 pub mod rdma_handshake;

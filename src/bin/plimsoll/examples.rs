@@ -45,7 +45,7 @@ const EXAMPLES: &[&str] = &[
     "demo --sectors 20",
     "doctor --config /etc/plimsoll/node.toml",
     "reload --config /etc/plimsoll/node.toml",
-    "way-back hold 0.1.2 --config /etc/plimsoll/node.toml",
+    "way-back hold 0.1.3 --config /etc/plimsoll/node.toml",
     "way-back unhold --config /etc/plimsoll/node.toml",
     "cert books/authority --config books/node1/node.toml --client app",
     "cert books/authority --config books/node1/node.toml --revoke app",

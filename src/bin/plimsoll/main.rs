@@ -119,7 +119,7 @@ enum Command {
     ///
     /// The node refuses files that would cut it off. The command then exits with 1, and nothing has changed.
     Reload(reload::Arguments),
-    /// Hold the way back to an earlier release open on the node on this machine, or stop holding it
+    /// Hold the way back to the last release open on the node on this machine, or stop holding it
     #[command(subcommand)]
     WayBack(way_back::Command),
     /// Create, renew or withdraw the certificates of all nodes, an operator and clients

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use plimsoll::client::ClientError;
 use plimsoll::client::overview::{ClusterProblem, EngineActivity, Overview};
-use plimsoll::types::ShardId;
+use plimsoll::types::{NodeSet, ShardId};
 use serde_json::json;
 
 use crate::common::ClusterArgs;
@@ -45,16 +45,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&format!("\n{}", as_table(&overview, shards.clone().map(ShardId))));
         if arguments.shard.is_none() {
             print_line(&format!("\n{}", crate::charter::describe(&overview, shards)));
-            print_line(&format!("\nrelease: {}\nway back: {}", describe_releases(&overview), overview.way_back()));
+            let way_back = overview.way_back();
+            print_line(&format!("\nrelease: {}", describe_releases(&overview)));
+            print_line(&format!("level: {}\nway back: {way_back}", way_back.level));
             if overview.has_bundles() {
-                print_line("bundles: shard 0 holds the transactions of all streams; releases before 0.1.3 read none");
+                print_line("bundles: shard 0 holds the transactions of all streams");
             }
         }
     }
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
 }
 
-/// Returns the nodes of each release, as in "0.1.1 on node 3; 0.1.2 on nodes 1, 2".
+/// Returns the nodes of each release, as in "0.1.3 on node 3; 0.2.0 on nodes 1, 2".
 fn describe_releases(overview: &Overview) -> String {
     let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in overview.nodes.iter().map(|answers| answers.node) {
@@ -86,9 +88,11 @@ fn as_json(overview: &Overview, shards: usize) -> String {
         overview.nodes.iter().map(|it| json!({ "node": it.node.0, "release": overview.release_of(it.node) }));
     let mut all = json!({
         "releases": releases.collect::<Vec<_>>(),
+        "level": way_back.level.release(),
         "way_back": {
             "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty(),
-            "without_hold": way_back.without_hold.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "holding": ids(way_back.holding), "without_hold": ids(way_back.without_hold),
+            "earlier_nodes": ids(way_back.earlier_nodes), "earlier_engines": ids(way_back.earlier_engines),
         },
         "has_bundles": overview.has_bundles(),
         "verdict": overview.to_string(),
@@ -106,10 +110,14 @@ fn as_json(overview: &Overview, shards: usize) -> String {
     if let Some(failure) = overview.apply_failure() {
         all["apply_failure"] = json!({
             "first_stamp": failure.first.to_string(), "last_stamp": failure.last.to_string(),
-            "nodes": failure.nodes.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "nodes": ids(failure.nodes),
         });
     }
     all.to_string()
+}
+
+fn ids(nodes: NodeSet) -> Vec<u32> {
+    nodes.iter().map(|node| node.0).collect()
 }
 
 fn engine_as_json(engine: &EngineActivity) -> serde_json::Value {

@@ -1,30 +1,32 @@
-//! `plimsoll way-back`: holds newer data formats back on this machine's node, so that an upgrade can be taken back.
+//! `plimsoll way-back`: keeps the cluster at the level of the last release, so that an upgrade can be taken back.
 
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use plimsoll::config::{CompatibleRelease, Config};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
-use plimsoll::node::{hold_way_back, unhold_way_back};
+use plimsoll::node::{forget_earlier_engine, hold_way_back, unhold_way_back};
 
 use crate::places::load_node;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Let the node begin no format that an earlier release cannot read, from its next start on
+    /// Let the cluster begin no message and no format that the last release lacks
     ///
-    /// Run it on every node, before the restart of its upgrade. The hold lies in the data directory, so programs of
-    /// the earlier release still read the node's configuration.
+    /// Run it before the last node or engine is upgraded. The node may run, with either release.
     Hold {
-        /// The earlier release, such as 0.1.2
+        /// The last release: 0.1.3
         #[arg(value_parser = parse_release)]
         release: CompatibleRelease,
         /// Configuration of the node [default: $PLIMSOLL_CONFIG, or /etc/plimsoll/node.toml]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Let the node begin all formats of its release, from its next start on
+    /// End this node's hold. The way back closes once no member keeps it open
     Unhold {
+        /// Also forget that the node's last engine had the library of the last release; for a node without an engine
+        #[arg(long)]
+        engine: bool,
         /// Configuration of the node [default: $PLIMSOLL_CONFIG, or /etc/plimsoll/node.toml]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
@@ -36,35 +38,30 @@ fn parse_release(text: &str) -> Result<CompatibleRelease, String> {
 }
 
 pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
-    let (Command::Hold { config, .. } | Command::Unhold { config }) = command;
+    let (Command::Hold { config, .. } | Command::Unhold { config, .. }) = command;
     let config = load_node(config.as_deref())?;
     match command {
         Command::Hold { release, .. } => hold(&config, *release)?,
-        Command::Unhold { .. } => unhold(&config)?,
+        Command::Unhold { engine, .. } => unhold(&config, *engine)?,
     }
     Ok(CommandResult::Passed)
 }
 
 fn hold(config: &Config, release: CompatibleRelease) -> Result<(), CommandError> {
     hold_way_back(config, release).map_err(CommandError::new)?;
-    print_line(&format!(
-        "from its next start on, node {} holds back the formats that release {release} cannot read; `plimsoll status` \
-         then shows whether the way back is open",
-        config.node
-    ));
+    let node = config.node;
+    print_line(&format!("node {node} holds the way back to release {release}; `plimsoll status` shows the cluster's"));
     Ok(())
 }
 
-fn unhold(config: &Config) -> Result<(), CommandError> {
+fn unhold(config: &Config, forgets_engine: bool) -> Result<(), CommandError> {
     let had_hold = unhold_way_back(config).map_err(CommandError::new)?;
+    let had_engine = forgets_engine && forget_earlier_engine(config).map_err(CommandError::new)?;
     let node = config.node;
-    if let Some(release) = config.compatible_with {
-        return Err(CommandError(format!(
-            "node {node} still holds the way back with compatible_with = \"{release}\"; remove that key"
-        )));
-    }
-    if had_hold {
-        print_line(&format!("from its next start on, node {node} may begin formats that end the way back"));
+    if had_hold || had_engine {
+        print_line(&format!(
+            "node {node} holds the way back no longer; `plimsoll status` shows what else keeps it open"
+        ));
     } else {
         print_line(&format!("the data directory of node {node} has no hold"));
     }

@@ -33,6 +33,8 @@ pub(crate) struct EngineWatch {
     pub(crate) lifelines: Vec<ClientRef>,
     /// The client of the last lease that has ended with a lifeline. Its last renewals may still arrive.
     pub(crate) ended: Option<ClientRef>,
+    /// The connected engine whose library is too old.
+    pub(crate) refused: Option<ClientRef>,
     /// Whether a lease has ended, so that its epoch must end.
     pub(crate) owes_cut: bool,
     pub(crate) notes: Vec<PeerNote>,
@@ -77,6 +79,7 @@ impl Default for EngineWatch {
             unfinished: UnfinishedApply::default(),
             lifelines: Vec::new(),
             ended: None,
+            refused: None,
             owes_cut: false,
             notes: Vec::new(),
             sent: None,

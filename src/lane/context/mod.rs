@@ -39,6 +39,7 @@ use self::timers::Timers;
 use super::host::LaneHost;
 use super::{LaneOptions, Observer, Platform};
 use crate::identity::FoundingState;
+use crate::identity::level::LevelStanding;
 use crate::log::Log;
 use crate::raft::{Effects, ReadId};
 use crate::types::Time;
@@ -64,6 +65,8 @@ pub(super) struct Context<P: Platform> {
     /// The cluster's shards that are reserved for the gateway.
     pub(super) reserved: Range<u32>,
     pub(super) facts: NodeFacts,
+    /// The node's level as of the last heartbeat. It decides which messages and formats the lane may begin.
+    pub(super) level: LevelStanding,
     /// Shards with something to replicate or to apply.
     pub(super) active: ShardSet,
     /// Shards whose streams the next update visits, besides the active shards.
@@ -105,6 +108,7 @@ impl<P: Platform> Context<P> {
             streams: None,
             reserved: 0..0,
             facts: NodeFacts::own(),
+            level: LevelStanding::default(),
             active,
             due_streams: ShardSet::new(shards),
             large_records: LargeRecords::default(),
@@ -132,6 +136,12 @@ impl<P: Platform> Context<P> {
         let mut result = None;
         self.host_mut().change_founding(&mut |state| result = Some(change(state)));
         result.expect("a host calls the function")
+    }
+
+    /// Copies the node's level. A new level counts only once the node would still have it after a crash.
+    pub(super) fn refresh_level(&mut self) {
+        let standing = self.with_founding(|state| state.saved.level);
+        self.level = LevelStanding { cluster: self.host().durable_level(), ..standing };
     }
 }
 

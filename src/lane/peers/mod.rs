@@ -5,6 +5,7 @@ mod early;
 pub(super) mod flow;
 pub(super) mod founding;
 pub(super) mod heartbeats;
+mod level;
 mod lifelines;
 mod relay;
 mod repair;
@@ -15,6 +16,7 @@ use alloc::vec::Vec;
 
 use self::early::EarlyAppends;
 use self::founding::FoundingSearch;
+use self::level::LevelExchange;
 use self::lifelines::PeerLifelines;
 use self::relay::GatewayRelay;
 use self::repair::LaneRepairs;
@@ -28,6 +30,7 @@ use crate::types::{NodeId, ShardId};
 use crate::wire;
 use crate::wire::engine::EngineMessage;
 use crate::wire::founding::FoundingNote;
+use crate::wire::level::LevelNote;
 use crate::wire::repair::RepairMessage;
 
 #[derive(Default)]
@@ -36,6 +39,7 @@ pub(crate) struct Peers {
     rejections: Vec<(NodeId, ShardId, Message)>,
     early: EarlyAppends,
     pub(super) founding: FoundingSearch,
+    pub(super) level: LevelExchange,
     pub(super) lifelines: PeerLifelines,
     pub(super) relay: GatewayRelay,
     pub(super) repairs: LaneRepairs,
@@ -56,11 +60,13 @@ impl Peers {
                 heartbeats::on_connected(shards, cx);
                 catch_up::on_contact(cx, peer, true);
                 engines::on_link(cx, peer, true);
+                self.level.on_link(peer);
                 self.repairs.surveys.on_connected(cx);
             }
             PeerEvent::Down { peer, by_peer } => {
                 cx.connected_peers.remove(peer);
                 engines::on_link(cx, peer, false);
+                self.level.on_link(peer);
                 for shard in shards.iter_mut().filter(|_| by_peer) {
                     shard.on_link_closed(cx, &self.lifelines, peer);
                     shard.balance_after_restart(cx, peer);
@@ -191,6 +197,8 @@ impl Peers {
             }
         } else if let Ok(note) = FoundingNote::decode(bytes) {
             self.founding.on_note(cx, from, note);
+        } else if let Ok(note) = LevelNote::decode(bytes) {
+            self.level.on_note(cx, from, note);
         } else if let Ok(message) = RepairMessage::decode(bytes) {
             self.repairs.on_message(shards, cx, from, message);
         } else if let Ok(message) = wire::relay::decode(bytes) {

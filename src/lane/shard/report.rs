@@ -103,6 +103,7 @@ impl Shard {
             behind: self.followers_behind().chain(self.is_behind().then_some(cx.options.node)).collect(),
             needed_format: LOG_FORMAT_VERSION.into(),
             node: cx.facts,
+            level: cx.level.cluster as u64,
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.shard(self.id).released().0,
@@ -145,6 +146,9 @@ impl Shard {
         if self.position == 0 && cx.engines.has_takeover() {
             self.report_engines(cx, &mut report);
         }
+        report.note(Symptom::HoldsWayBack, cx.level.is_held);
+        report.note(Symptom::HasEarlierEngine, cx.level.has_earlier_engine);
+        report.note(Symptom::EngineRefused, cx.engines.refused.is_some());
         report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.shard(self.id).holds_state());
         report.note(Symptom::AcceptsShrinks, true);

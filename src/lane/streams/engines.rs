@@ -15,7 +15,7 @@ use crate::lane::context::resync::answer_resync;
 use crate::lane::events::EngineEvent;
 use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
-use crate::types::{NodeId, SharedBytes, Time};
+use crate::types::{Access, ClusterLevel, NodeId, SharedBytes, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
 use crate::wire::client::{LeaseAnswer, LeaseReport, LeaseRequest, Outcome, ResyncProblem, ResyncStep, SaveAnswer};
@@ -37,6 +37,25 @@ impl<P: Platform> Context<P> {
             }
             self.engines.wake();
         }
+    }
+
+    /// Returns whether the cluster's level allows an engine's library. Otherwise the engine may only read from now on,
+    /// so it neither leads nor confirms reads. `None` is a library before the last release.
+    fn admit_library(&mut self, client: ClientRef, library: Option<ClusterLevel>) -> bool {
+        // Most renewals change nothing, and need no lock.
+        let is_known = library == Some(ClusterLevel::Own) && self.engines.lease.is_some_and(|it| it.client == client);
+        if is_known || library.is_some_and(|it| self.with_founding(|state| state.saved.level.admit_engine(it))) {
+            return true;
+        }
+        if self.engines.lease.is_some_and(|lease| lease.client == client) {
+            end_lease(self, EngineEvent::Ended);
+        }
+        if let Some(id) = self.clients.id(client) {
+            self.clients.restrict(id, Access::Read);
+        }
+        self.engines.refused = Some(client);
+        self.observer.engine_event(EngineEvent::Refused);
+        false
     }
 }
 
@@ -64,6 +83,7 @@ pub(crate) fn on_link<P: Platform>(cx: &mut Context<P>, peer: NodeId, is_up: boo
 /// Ends the lease if it depends on a client that has disconnected.
 pub(crate) fn on_client_closed<P: Platform>(cx: &mut Context<P>, client: ClientRef) {
     let watch = &mut cx.engines;
+    watch.refused.take_if(|refused| *refused == client);
     watch.save_requests.remove_client(client);
     if let Some(streams) = &cx.streams {
         watch.resync.cancel(&mut cx.clients, &streams.table.hints, client);
@@ -248,6 +268,10 @@ impl Shard {
             return cx.clients.answer(client, request, Outcome::Invalid);
         }
         cx.note_takeover();
+        let report: LeaseReport = padded(report);
+        if !terms.is_lifeline && !cx.admit_library(client, report.library(&terms)) {
+            return cx.clients.answer(client, request, Outcome::Forbidden);
+        }
         let watch = &mut cx.engines;
         if terms.is_lifeline {
             watch.lifelines.retain(|known| *known != client);
@@ -255,7 +279,7 @@ impl Shard {
             watch.lifelines.truncate(LIFELINES_MAX);
         } else if watch.ended != Some(client) {
             let before = watch.lease.replace(HeldLease { client, terms, renewed_at: cx.now });
-            let card = core::mem::replace(&mut watch.report, padded(report)).card;
+            let card = core::mem::replace(&mut watch.report, report).card;
             watch.unfinished.on_progress(watch.report.pace.progress.stamp());
             if before.is_none_or(|before| before.terms.note != terms.note) || card != watch.report.card {
                 watch.wake();

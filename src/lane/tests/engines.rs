@@ -19,7 +19,14 @@ fn trio() -> Trio {
 
 fn lease(is_lifeline: bool) -> Request<'static> {
     let note = EngineNote { state: EngineState::Leading, may_lead: true, ..EngineNote::default() };
-    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline, ..LeaseRequest::default() };
+    let lease = LeaseRequest {
+        note,
+        stream_shards: 1,
+        timeout: 10 * TIMEOUT,
+        patience: TIMEOUT,
+        is_lifeline,
+        ..LeaseRequest::default()
+    };
     Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }
 }
 
@@ -83,8 +90,14 @@ fn request_of_a_follower_confirms_the_leader_only_in_its_term() {
 fn engine_that_claims_after_its_patience_keeps_the_lead() {
     let mut trio = trio();
     let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
-    let lease =
-        LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, is_lifeline: false, ..LeaseRequest::default() };
+    let lease = LeaseRequest {
+        note,
+        stream_shards: 1,
+        timeout: 10 * TIMEOUT,
+        patience: TIMEOUT,
+        is_lifeline: false,
+        ..LeaseRequest::default()
+    };
     trio.request(&Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }, &[]);
     trio.request(&Request::Stream { request: 2, shard: FIRST, command: StreamRequest::Register(FIRST) }, &[]);
     trio.run_for(2 * TIMEOUT);
@@ -121,7 +134,8 @@ fn node_that_is_cut_off_from_shard_0_offers_its_streams_to_each_voter() {
 fn peers_learn_of_an_impaired_or_stalled_stream() {
     let mut trio = trio();
     let note = EngineNote { state: EngineState::Ready, may_lead: true, ..EngineNote::default() };
-    let lease = LeaseRequest { note, timeout: 10 * TIMEOUT, patience: TIMEOUT, ..LeaseRequest::default() };
+    let lease =
+        LeaseRequest { note, stream_shards: 1, timeout: 10 * TIMEOUT, patience: TIMEOUT, ..LeaseRequest::default() };
     trio.request(&Request::Lease { request: 1, shard: FIRST, lease, report: b""[..].into() }, &[]);
     for (fitness, state) in [
         (Fitness::Impaired, EngineState::Ready),

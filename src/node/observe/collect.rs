@@ -86,7 +86,6 @@ pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option
 /// Returns the facts that the lanes report about a node with this configuration.
 pub(crate) fn facts(config: &Config) -> NodeFacts {
     let mut facts = NodeFacts::own();
-    facts.format_max = config.format_max().into();
     if let Some(listen) = config.admin.listen {
         facts.page_port = listen.port().into();
         facts.has_https = (config.security.is_enabled() && config.admin.access != AdminAccess::Plain).into();

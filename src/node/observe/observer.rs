@@ -12,7 +12,7 @@ use crate::logging::{Level, log, log_info};
 use crate::node::members::AlignerHandle;
 use crate::raft::effects::LostCommit;
 use crate::raft::{LostEntries, Role, RoleChange};
-use crate::types::{LaneId, NodeId, ShardId};
+use crate::types::{ClusterLevel, LaneId, NodeId, ShardId};
 
 /// Logs a lane's elections, malformed frames and problems, and reports changes of shard 0.
 pub(crate) struct LaneObserver {
@@ -151,7 +151,11 @@ impl Observer for LaneObserver {
     }
 
     fn engine_event(&mut self, event: EngineEvent) {
-        let level = if matches!(event, EngineEvent::Silent(_)) { Level::Warning } else { Level::Info };
+        let level = match event {
+            EngineEvent::Refused => Level::Error,
+            EngineEvent::Silent(_) => Level::Warning,
+            _ => Level::Info,
+        };
         log(level, format_args!("{event}"));
     }
 
@@ -237,6 +241,11 @@ impl Observer for LaneObserver {
                 "shard {shard}: node {node} steps down, because {why} and no other node has taken over"
             )),
         }
+    }
+
+    fn level_rose(&mut self, level: ClusterLevel) {
+        let last = ClusterLevel::Last;
+        log_info(format_args!("the cluster has the level of release {level} now, so no node can return to {last}"));
     }
 
     fn request_contradicts_bundles(&mut self, has_bundles: bool) {

@@ -11,10 +11,12 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::files::{hex, parse_store, read_toml, to_checked_toml};
+use super::holds;
 use crate::checkpoint::CheckpointStore;
 use crate::config::{Config, Member};
 use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
+use crate::identity::level::LevelStanding;
 use crate::identity::{RestoredStart, SavedFounding};
 use crate::logging::{Level, log};
 use crate::node::error::StartError;
@@ -22,7 +24,7 @@ use crate::node::event::LaneEvent;
 use crate::os::durable_file;
 use crate::os::spin;
 use crate::types::random::mix;
-use crate::types::{FoundingId, Incarnation, Index, NodeId, NodeSet};
+use crate::types::{ClusterLevel, FoundingId, Incarnation, Index, NodeId, NodeSet};
 use crate::wire::founding::Origin;
 use crate::wire::hello::HelloError;
 
@@ -38,6 +40,9 @@ const FORMAT: u32 = 1;
 
 /// The format of a file with a `founding_entry`. An earlier release would take its `founding` as the whole id.
 const RESTORED_FORMAT: u32 = 2;
+
+/// The format of a file at the level of this release. The last release refuses it, and so does not start.
+const RISEN_FORMAT: u32 = 3;
 
 /// Time after its start for which an empty node waits for all peers before it founds a cluster with a majority. A peer
 /// that runs dials at least once per second.
@@ -56,6 +61,9 @@ struct HistoryFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     founding_entry: Option<u64>,
     cluster_exists: bool,
+    /// The number of the cluster's level. Release 0.1.3 drops the key when it writes the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    level: Option<u64>,
     #[serde(default)]
     run: Vec<RunEntry>,
 }
@@ -86,6 +94,8 @@ struct TimedFounding {
     state: FoundingState,
     /// The founding in the file.
     durable: Option<FoundingId>,
+    /// The level in the files.
+    durable_level: LevelStanding,
     started_at: Option<Instant>,
     rival_seen_at: Option<Instant>,
     has_warned: bool,
@@ -124,6 +134,11 @@ fn file_in(directory: &Path) -> PathBuf {
 /// Returns the founding of a data directory, which may be provisional. `None` if no readable file names it.
 pub(crate) fn read_founding(directory: &Path) -> Option<FoundingId> {
     read_toml::<HistoryFile>(&file_in(directory)).ok()??.founding()
+}
+
+/// Returns the level of a data directory, and its holds.
+pub(crate) fn read_level(config: &Config) -> Result<LevelStanding, StartError> {
+    Ok(SharedFounding::load(config, None, &mut PeerRecords::default())?.level())
 }
 
 /// Hides the checkpoints that a starting node does not know to be its own, before an engine can load them.
@@ -170,12 +185,11 @@ impl SharedFounding {
     ) -> Result<SharedFounding, StartError> {
         let path = file_in(&config.data_dir);
         let mut saved = SavedFounding::default();
+        let mut has_unknown_engine = false;
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
-            if !(FORMAT..=RESTORED_FORMAT).contains(&file.format) {
-                let reason = format!(
-                    "{FILE} has format {}, and this build reads up to {RESTORED_FORMAT}; upgrade it",
-                    file.format
-                );
+            if !(FORMAT..=RISEN_FORMAT).contains(&file.format) {
+                let reason =
+                    format!("{FILE} has format {}, and this build reads up to {RISEN_FORMAT}; upgrade it", file.format);
                 return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
             }
             let founding = FoundingId::new(parse_store(&path, &file.founding)?.0);
@@ -185,13 +199,20 @@ impl SharedFounding {
                 restored: start.map(|(source, entry)| RestoredStart { source, entry }),
                 exists: file.cluster_exists,
                 has_takeover: config.data_dir.join(TAKEOVER_FILE).exists(),
+                level: holds::standing(&config.data_dir, ClusterLevel::from_number(file.level.unwrap_or(0))),
             };
+            has_unknown_engine = saved.has_takeover && file.level.is_none();
             for entry in &file.run {
                 let incarnation = Incarnation { number: entry.incarnation, run: parse_store(&path, &entry.run)?.0 };
                 records.connected(NodeId(entry.node), parse_store(&path, &entry.store)?, incarnation);
             }
             records.0.iter_mut().for_each(|record| record.current = None);
+        } else {
+            saved.level = holds::standing(&config.data_dir, ClusterLevel::Last);
         }
+        let durable_level = saved.level;
+        // The last release has run on the directory, so its engine counts as an engine of that release.
+        saved.level.has_earlier_engine |= has_unknown_engine;
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));
         let durable = state.origin().founding;
@@ -202,25 +223,42 @@ impl SharedFounding {
             }
             state.has_entries = true;
         }
-        let timed = TimedFounding { state, durable, started_at: Some(Instant::now()), ..TimedFounding::default() };
+        let timed = TimedFounding {
+            state,
+            durable,
+            durable_level,
+            started_at: Some(Instant::now()),
+            ..TimedFounding::default()
+        };
         Ok(SharedFounding(Arc::new(Mutex::new(timed))))
     }
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, restored, exists, has_takeover } = self.lock().state.saved;
+        let SavedFounding { founding, restored, exists, has_takeover, level } = self.lock().state.saved;
         if let Some(founding) = founding {
             complete_restored(directory, founding)?;
         }
         if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
             durable_file::replace(&directory.join(TAKEOVER_FILE), &[])?;
         }
+        // The key `level` says that this file is current, so it goes first.
+        if level.has_earlier_engine != self.durable_level().has_earlier_engine {
+            holds::write_engine_hold(directory, level.has_earlier_engine)?;
+            self.lock().durable_level.has_earlier_engine = level.has_earlier_engine;
+        }
+        let format = match level.cluster {
+            ClusterLevel::Own => RISEN_FORMAT,
+            ClusterLevel::Last if restored.is_some() => RESTORED_FORMAT,
+            ClusterLevel::Last => FORMAT,
+        };
         let founding = hex(founding.or(restored.map(|start| start.source)).map_or(0, FoundingId::get));
         let mut file = HistoryFile {
-            format: if restored.is_some() { RESTORED_FORMAT } else { FORMAT },
+            format,
             founding,
             founding_entry: restored.map(|start| start.entry.0),
             cluster_exists: exists,
+            level: Some(level.cluster as u64),
             run: Vec::new(),
         };
         for record in &records.0 {
@@ -237,7 +275,30 @@ impl SharedFounding {
         let text = to_checked_toml(&file)?;
         durable_file::replace(&directory.join(FILE), text.as_bytes())?;
         self.lock().durable = file.founding();
+        self.lock().durable_level = level;
         Ok(())
+    }
+
+    /// Returns the level that this process knows.
+    pub(crate) fn level(&self) -> LevelStanding {
+        self.lock().state.saved.level
+    }
+
+    /// Returns the level that the node will know after a crash.
+    pub(crate) fn durable_level(&self) -> LevelStanding {
+        self.lock().durable_level
+    }
+
+    /// Takes the changes that an operator has made to the holds. Only the thread that saves the files may call this.
+    pub(crate) fn reread_holds(&self, directory: &Path) {
+        let found = holds::standing(directory, self.level().cluster);
+        let timed = &mut *self.lock();
+        let level = &mut timed.state.saved.level;
+        level.is_held = found.is_held && level.cluster == ClusterLevel::Last;
+        if timed.durable_level.has_earlier_engine && !found.has_earlier_engine && level.cluster == ClusterLevel::Last {
+            timed.durable_level.has_earlier_engine = false;
+            level.has_earlier_engine = false;
+        }
     }
 
     /// Returns the founding that the node will know after a crash. It may be provisional.
@@ -336,7 +397,8 @@ mod tests {
         let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
         founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
         let [given, saved] = [RESTORED_FILE, FILE].map(|name| config.data_dir.join(name));
-        assert_eq!(read_toml::<HistoryFile>(&saved).unwrap(), read_toml(&given).unwrap());
+        let expected = HistoryFile { level: Some(7), ..read_toml(&given).unwrap().unwrap() };
+        assert_eq!(read_toml(&saved).unwrap(), Some(expected));
 
         founding.lock().state.adopt(FoundingId::new(0x1234_5678_0000_0007).unwrap());
         founding.save(&config.data_dir, &PeerRecords::default()).unwrap();

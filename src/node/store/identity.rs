@@ -6,9 +6,9 @@
 //! data_dir/incarnation     a number that rises at each start and while the node runs
 //! data_dir/older-copy      there once a peer has rejected the directory as an older copy: the number no longer rises
 //! data_dir/peers.toml      the data directories of the peers: store id and newest incarnation
-//! data_dir/history.toml    the founding of the cluster, and the newest run of each peer: see `founding.rs`
+//! data_dir/history.toml    the founding and the level, and the newest run of each peer: see `founding.rs`
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
-//! data_dir/way-back        the earlier release that must still open the directory: see `way_back.rs`
+//! data_dir/hold-*          empty; keep the node at the level of the last release: see `holds.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
 //! data_dir/closed-0000     how far a lane's log has reached: see `closing.rs`
 //! data_dir/doubts-0000     the number of starts at which a lane was in doubt: see `doubts.rs`
@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::{SharedFounding, sort_checkpoints};
-use super::journal;
+use super::{holds, journal};
 use crate::checkpoint::CheckpointStore;
 use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
@@ -216,6 +216,9 @@ impl DataDir {
         let founding = SharedFounding::load(config, restored, &mut peers)?;
         sort_checkpoints(config, false)?;
         journal::remove_stale(&path, config.lanes)?;
+        if holds::end_expired(&path).map_err(|error| StartError::data_dir(&path, "cannot remove way-back", error))? {
+            crate::logging::log_info(format_args!("the hold for a release before 0.1.3 has ended with this upgrade"));
+        }
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
         let peers =
@@ -259,6 +262,13 @@ impl DataDir {
     pub(crate) fn check_presence(&self) {
         let is_missing = matches!(self.path.join("identity.toml").try_exists(), Ok(false));
         self.peers.is_directory_lost.store(is_missing || crate::disk::is_replaced(&self.lock, &self.path.join("lock")));
+    }
+
+    /// Takes an operator's changes of the holds. Files that have vanished with their directory end no hold.
+    pub(crate) fn reread_holds(&self) {
+        if !self.peers.is_directory_lost.load() {
+            self.peers.founding.reread_holds(&self.path);
+        }
     }
 
     /// Raises the number of the directory, so that peers can tell copies made until now from the directory itself.

@@ -7,6 +7,7 @@ pub(super) mod devices;
 pub(crate) mod doubts;
 pub(super) mod files;
 pub(super) mod founding;
+mod holds;
 pub(super) mod identity;
 pub(crate) mod journal;
 pub(crate) mod notes;

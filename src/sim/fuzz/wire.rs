@@ -94,6 +94,10 @@ fn try_frame(input: &[u8]) -> Result<(), DecodeError> {
         }
         FrameKind::Incarnation => assert_eq!(incarnation::encode(incarnation::decode(input)?), input),
         FrameKind::Founding => assert_eq!(founding::FoundingNote::decode(input)?.encode(), input),
+        FrameKind::Level => {
+            let note = crate::wire::level::LevelNote::decode(input)?;
+            assert_eq!(crate::wire::level::LevelNote::decode(&note.encode()), Ok(note));
+        }
         FrameKind::Heartbeat => {
             let found = heartbeat::Heartbeat::decode(input, 3).or_else(|_| heartbeat::Heartbeat::decode(input, 512))?;
             let set: Vec<u64> = found.words().collect();

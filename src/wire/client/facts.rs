@@ -7,13 +7,13 @@ use bytemuck::{Pod, Zeroable};
 
 use crate::limits::LOG_FORMAT_VERSION;
 
-/// Facts that stay as they are while a node runs. Earlier releases report zeros.
+/// Facts that stay as they are while a node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct NodeFacts {
     /// The major, minor and patch version.
     pub(crate) version: [u64; 3],
-    /// The newest log format that the node begins by itself. `compatible_with` lowers it.
+    /// The newest log format that the node reads. The `status` of release 0.1.3 needs it.
     pub(crate) format_max: u64,
     /// The port of the node's page; 0 without a page.
     pub(crate) page_port: u64,
@@ -30,24 +30,8 @@ impl NodeFacts {
         NodeFacts { version, format_max: LOG_FORMAT_VERSION.into(), ..NodeFacts::default() }
     }
 
-    /// Returns whether the node may begin this log format.
-    pub(crate) fn allows_format(&self, format: u8) -> bool {
-        self.format_max >= format.into()
-    }
-
     pub(crate) fn release(&self) -> String {
         let [major, minor, patch] = self.version;
         format!("{major}.{minor}.{patch}")
-    }
-}
-
-/// Returns the first release that reads a log format.
-pub(crate) fn release_of_format(format: u8) -> &'static str {
-    match format {
-        0 | 1 => "0.1.0 (first build)",
-        2 => "0.1.0",
-        3 => "0.1.1",
-        4 => "0.1.2",
-        _ => "0.1.3",
     }
 }

@@ -100,6 +100,12 @@ pub(crate) enum Symptom {
     ExpectsCheckpoints = 46,
     /// The node leads and rejects records, because it has lost its log and hears too few fit voters.
     NoSoundLog = 47,
+    /// `plimsoll way-back hold` keeps the node at the level of the last release.
+    HoldsWayBack = 48,
+    /// The node's last engine keeps it at the level of the last release.
+    HasEarlierEngine = 49,
+    /// The node's engine has a library below the level of the cluster.
+    EngineRefused = 50,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -167,6 +173,8 @@ pub(crate) struct HealthReport {
     pub(crate) charter: [u64; 3],
     /// As leader: the members whose `log.reclaim` differs from the value on which the files have last agreed.
     pub(crate) other_reclaim: NodeSet,
+    /// The number of the cluster's level, as far as the node knows. Release 0.1.3 leaves it 0.
+    pub(crate) level: u64,
 }
 
 impl HealthReport {

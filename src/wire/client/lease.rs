@@ -15,7 +15,7 @@ use core::time::Duration;
 use bytemuck::{Pod, Zeroable};
 
 use super::{LEASE, PaceReport, Reply, RequestRow, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
-use crate::types::{Index, NodeSet};
+use crate::types::{ClusterLevel, Index, NodeSet};
 use crate::wire::DecodeError;
 use crate::wire::engine::{
     AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey,
@@ -29,6 +29,15 @@ pub(crate) struct LeaseReport {
     pub(crate) resync: ResyncReceipt,
     pub(crate) figures: EngineFigures,
     pub(crate) card: EngineCard,
+    /// The level of the engine's library. Release 0.1.3 neither sends nor reads this field.
+    pub(crate) level: u64,
+}
+
+impl LeaseReport {
+    /// Returns the level of the library that has sent this report. `None` for a library before 0.1.3.
+    pub(crate) fn library(&self, terms: &LeaseRequest) -> Option<ClusterLevel> {
+        (terms.stream_shards > 0).then(|| ClusterLevel::from_number(self.level))
+    }
 }
 
 /// The body of the answer to a lease. Before wire version 7, it has only the first field.

@@ -85,7 +85,7 @@ pub(crate) use self::addresses::UNMATCHED_REQUEST;
 pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
 pub use self::charter::CharterChange;
-pub(crate) use self::facts::{NodeFacts, release_of_format};
+pub(crate) use self::facts::NodeFacts;
 pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
 pub use self::lease::LeaseRequest;

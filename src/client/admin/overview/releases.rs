@@ -1,35 +1,39 @@
-//! The release of each node, the earliest release to which the cluster can return, and the nodes' pages.
+//! The release of each node, the level of the cluster, and the nodes' pages.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::Overview;
 use crate::address::Address;
-use crate::limits::LOG_FORMAT_VERSION;
-use crate::types::{NodeId, NodeSet};
-use crate::wire::client::{HealthReport, NodeFacts, Symptom, release_of_format};
+use crate::types::{ClusterLevel, NodeId, NodeSet};
+use crate::wire::client::{HealthReport, NodeFacts, Symptom};
 
-/// The earliest release that still opens the data of all nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Whether the nodes can return to the last release, and what keeps that way open.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WayBack {
-    /// The name of that release. `None` if no earlier release than the present one does.
+    /// The highest level that a node reports.
+    pub level: ClusterLevel,
+    /// The name of the release to which all nodes can return. `None` once the level has risen.
     pub release: Option<&'static str>,
-    /// The release for which all upgraded nodes hold new formats back, by `plimsoll way-back` or `compatible_with`.
+    /// That release, if a node has a hold.
     pub held_for: Option<&'static str>,
-    /// The upgraded nodes that hold no format back, although another node does.
+    /// The nodes with a hold.
+    pub holding: NodeSet,
+    /// The upgraded nodes without a hold, if another node has a hold.
     pub without_hold: NodeSet,
-    /// The nodes that have not answered. Their data may need a later release.
+    /// The nodes that run the last release.
+    pub earlier_nodes: NodeSet,
+    /// The upgraded nodes whose last engine had the library of the last release.
+    pub earlier_engines: NodeSet,
+    /// The nodes that have not answered. They may have a higher level.
     pub unknown: NodeSet,
 }
 
 impl Overview {
     /// Returns the name of a node's release, if the node answers.
     pub fn release_of(&self, node: NodeId) -> Option<String> {
-        if let Some(facts) = self.facts_of(node) {
-            return Some(facts.release());
-        }
-        Some(release_of_format(self.formats.get(&node).copied()?).to_owned())
+        self.facts_of(node).map(|facts| facts.release())
     }
 
     /// Returns whether a node reports that the cluster has `engine.bundles`.
@@ -37,33 +41,33 @@ impl Overview {
         self.reports.values().any(|report| report.has(Symptom::HasBundles))
     }
 
-    /// Returns the earliest release to which all nodes can return.
+    /// Returns whether the nodes can return to the last release.
     pub fn way_back(&self) -> WayBack {
-        let mut needed = 0;
-        let mut held = 0;
-        let mut has_hold = false;
-        let mut without_hold = NodeSet::default();
-        let mut unknown = NodeSet::default();
+        let mut way = WayBack::default();
+        let mut upgraded = NodeSet::default();
         for node in self.nodes.iter().map(|answers| answers.node) {
-            if let Some(facts) = self.facts_of(node) {
-                held = held.max(facts.format_max);
-                has_hold |= !facts.allows_format(self.formats[&node]);
-                if facts.allows_format(LOG_FORMAT_VERSION) {
-                    without_hold.insert(node);
+            let Some(report) = self.first_report(node) else {
+                way.unknown.insert(node);
+                continue;
+            };
+            way.level = way.level.max(ClusterLevel::from_number(report.level));
+            for (nodes, belongs) in [
+                (&mut upgraded, report.level != 0),
+                (&mut way.earlier_nodes, report.level == 0),
+                (&mut way.holding, report.has(Symptom::HoldsWayBack)),
+                (&mut way.earlier_engines, report.has(Symptom::HasEarlierEngine)),
+            ] {
+                if belongs {
+                    nodes.insert(node);
                 }
-                needed = self.reports_of(node).map(|report| report.needed_format).fold(needed, u64::max);
-            } else if let Some(format) = self.formats.get(&node) {
-                // A node of an earlier release needs no way back, but may use all formats of its release.
-                needed = needed.max(u64::from(*format));
-            } else {
-                unknown.insert(node);
             }
         }
-        let name =
-            |format: u64| (1..LOG_FORMAT_VERSION.into()).contains(&format).then(|| release_of_format(format as u8));
-        let held_for = name(held.max(needed)).filter(|_| has_hold);
-        let without_hold = if has_hold { without_hold } else { NodeSet::default() };
-        WayBack { release: name(needed), held_for, without_hold, unknown }
+        way.release = (way.level == ClusterLevel::Last).then_some(way.level.release());
+        way.held_for = way.release.filter(|_| !way.holding.is_empty());
+        if way.held_for.is_some() {
+            way.without_hold = upgraded.difference(way.holding);
+        }
+        way
     }
 
     /// Returns the address of a node's page. `client` is the node's address for clients.
@@ -76,29 +80,31 @@ impl Overview {
     }
 
     pub(super) fn facts_of(&self, node: NodeId) -> Option<NodeFacts> {
-        let report = self.reports_of(node).next().filter(|_| self.formats.contains_key(&node))?;
-        (report.node.format_max != 0).then_some(report.node)
+        self.first_report(node).map(|report| report.node)
     }
 
-    fn reports_of(&self, node: NodeId) -> impl Iterator<Item = &HealthReport> {
-        let of_node = self.reports.range((node, Default::default())..).take_while(move |((from, _), _)| *from == node);
-        of_node.map(|(_, report)| report)
+    /// Returns a node's report on its lowest shard, if the node answers.
+    fn first_report(&self, node: NodeId) -> Option<&HealthReport> {
+        let ((from, _), report) = self.reports.range((node, Default::default())..).next()?;
+        (*from == node && self.formats.contains_key(&node)).then_some(report)
     }
 }
 
-/// One line, as in "open to release 0.1.1; a hold keeps it open to 0.1.2".
+/// One line with the reason that lasts longest, as in "open to release 0.1.3; node 1 holds it".
 impl fmt::Display for WayBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(release) = self.release else { return write!(f, "closed") };
         write!(f, "open to release {release}")?;
-        if !self.unknown.is_empty() {
-            write!(f, " on the nodes that answer")?;
-        }
-        match self.held_for {
-            Some(held) => write!(f, "; a hold keeps it open to {held}"),
-            None if self.without_hold.len() == 1 => write!(f, " for now; node {} has no hold", self.without_hold),
-            None if !self.without_hold.is_empty() => write!(f, " for now; nodes {} have no hold", self.without_hold),
-            None => write!(f, " for now; `way-back hold` would keep it open"),
+        let reasons = [
+            (self.holding, "; held by"),
+            (self.earlier_nodes, " until the upgrade of"),
+            (self.earlier_engines, " until a newer engine attaches to"),
+            (self.unknown, " as far as is known without"),
+        ];
+        match reasons.into_iter().find(|(nodes, _)| !nodes.is_empty()) {
+            Some((nodes, reason)) if nodes.len() == 1 => write!(f, "{reason} node {nodes}"),
+            Some((nodes, reason)) => write!(f, "{reason} nodes {nodes}"),
+            None => write!(f, " until all members reach the leader of shard 0"),
         }
     }
 }
