@@ -214,7 +214,6 @@ mod client {
     pub(crate) mod submitter;
     pub(crate) mod tail;
 }
-mod compat;
 #[cfg(test)]
 #[path = "../tests/transcripts/golden.rs"]
 mod golden;

@@ -7,6 +7,7 @@ mod admin;
 mod client;
 mod compatible;
 mod cpu;
+mod data_dir;
 pub mod dpdk;
 mod engine;
 mod kafka;
@@ -16,6 +17,7 @@ pub mod mako;
 mod memory;
 mod rdma;
 pub(crate) mod reader;
+mod removed;
 #[cfg(test)]
 mod saved_tests;
 mod security;
@@ -32,7 +34,6 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::address::{Address, Host};
 use crate::client::ClientOptions;
-use crate::compat;
 use crate::limits::{LANES_MAX, NODE_ID_MAX, SHARDS_MAX, VOTERS_MAX};
 use crate::os::text_file::{read_text, resolve_path};
 use crate::types::{ClusterId, LaneId, NodeId, ShardId};
@@ -224,11 +225,22 @@ impl Config {
         Config::from_toml_in(Path::new(""), text)
     }
 
+    fn parse(text: &str) -> Result<Config, String> {
+        let mut table = reader::toml::parse(text)?;
+        if table.get_ref().contains_key("members") && !table.get_ref().contains_key("node") {
+            return Err("is the file of a client; give the file of a node".to_owned());
+        }
+        let warnings = removed::take_removed_keys(table.get_mut());
+        Ok(Config { warnings, ..reader::toml::convert(text, table)? })
+    }
+
     fn from_toml_in(directory: &Path, text: &str) -> Result<Config, ConfigError> {
-        let mut config = compat::config::parse(text).map_err(|what| invalid("", what))?;
+        let mut config = Config::parse(text).map_err(|what| invalid("", what))?;
         config.warnings.extend(config.memory.migrate());
-        if let (true, Ok(working_directory)) = (directory.is_absolute(), std::env::current_dir()) {
-            compat::config::keep_legacy_data_dir(&mut config, directory, &working_directory);
+        if let (true, Ok(working_directory)) = (directory.is_absolute() && !config.join, std::env::current_dir()) {
+            let owner = data_dir::DirectoryOwner { cluster: config.cluster_id().0, node: config.node };
+            let warning = data_dir::keep_legacy_data_dir(&mut config.data_dir, owner, directory, &working_directory);
+            config.warnings.extend(warning);
         }
         let paths = config.log.device.0.iter_mut().chain(&mut config.engine.socket).chain(config.security.paths());
         let paths = paths.chain(config.kafka.users.values_mut());

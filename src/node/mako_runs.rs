@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::store::files::{hex, read_toml};
 use super::store::founding;
 use super::store::identity::lock;
-use crate::compat::directory::identity_file;
+use super::store::migration::identity_file;
 use crate::config::{Config, cluster_id};
 use crate::node::error::StartError;
 

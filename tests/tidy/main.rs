@@ -76,7 +76,6 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("bin",             &["address", "backup", "checkpoint", "client", "config", "doctor", "local", "log", "machine", "node", "raft::Role", "security",
                           "wire::client"]),
     ("bin::plimsoll-sim", &["config", "kafka", "sim"]),
-    ("compat",          &["config", "os::durable_file"]),
 ];
 
 /// Modules that build without an operating system, with all modules below them.
@@ -456,9 +455,6 @@ fn may_name(row: &str, allowed: &[&str], path: &str, tops: &BTreeSet<String>) ->
     let top = path.split("::").next().unwrap_or("");
     if !tops.contains(top) {
         return true; // an item at the crate's root
-    }
-    if top == "compat" {
-        return true; // a hook for the first release
     }
     if under(path, "os::fork") || under(path, "os::random") || under(path, "os::thread") {
         return true; // required of every module that opens a descriptor, draws an id or starts a thread

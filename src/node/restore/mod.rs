@@ -12,10 +12,10 @@ use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_vacant, de
 use self::log_writer::{rehearse_log, write_log};
 use super::Node;
 use super::store::devices::ClaimedDevices;
+use super::store::purposes::derive_purpose;
 use crate::backup::series::BackupSeries;
 use crate::backup::{Backup, BackupError, BackupImage, Moment};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
-use crate::compat::charter::derive_purpose;
 use crate::config::Config;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};

@@ -5,8 +5,8 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::files::{damaged, read_toml, to_checked_toml};
+use super::purposes::derive_purpose;
 use crate::backup::charters;
-use crate::compat::charter::derive_purpose;
 use crate::config::Config;
 use crate::io::Disk;
 use crate::log::Log;

@@ -33,9 +33,8 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::{SharedFounding, sort_checkpoints};
-use super::{holds, journal};
+use super::{holds, journal, migration};
 use crate::checkpoint::CheckpointStore;
-use crate::compat::directory;
 use crate::config::{Config, MemberRole, lane_directory};
 use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
 use crate::io::DiskError;
@@ -198,11 +197,10 @@ impl DataDir {
             Some(found) => {
                 found.check_config(config, &path)?;
                 let store = parse_store(&path, &found.store)?;
-                if found.members.is_empty() && store.tag() == 0 {
-                    write_identity(&path, &IdentityFile::of(config, store))?;
-                } else if found != IdentityFile::of(config, store) {
-                    let failed = |error| StartError::data_dir(&path, "cannot write identity.toml", error);
-                    directory::leave_legacy(&path).map_err(failed)?;
+                let lacks_members = found.members.is_empty() && store.tag() == 0;
+                if lacks_members || migration::is_legacy(&path) {
+                    let whole = if lacks_members { IdentityFile::of(config, store) } else { found };
+                    write_identity(&path, &whole)?;
                 }
                 (store, read_peers(&path)?)
             }
@@ -306,7 +304,7 @@ impl DataDir {
         };
         let peers = PeersFile { peer: records.0.iter().flat_map(pins).collect() };
         let text = to_checked_toml(&peers)?;
-        directory::write_peers(&self.path, &text)
+        durable_file::replace(&self.path.join(migration::PEERS), text.as_bytes())
     }
 }
 
@@ -416,11 +414,11 @@ pub(crate) fn lost_log(path: &Path, lanes: u16) -> Result<Option<LaneId>, StartE
 }
 
 fn read_identity(path: &Path) -> Result<Option<IdentityFile>, StartError> {
-    read_toml(&directory::identity_file(path))
+    read_toml(&migration::identity_file(path))
 }
 
 fn read_peers(path: &Path) -> Result<PeerRecords, StartError> {
-    let file = directory::peers_file(path);
+    let file = migration::peers_file(path);
     let peers: PeersFile = read_toml(&file)?.unwrap_or_default();
     let mut records = PeerRecords::default();
     for peer in &peers.peer {
@@ -580,7 +578,7 @@ fn format(config: &Config, path: &Path) -> Result<StoreId, StartError> {
 
 fn write_identity(path: &Path, identity: &IdentityFile) -> Result<(), StartError> {
     let text = toml::to_string(identity).map_err(io::Error::other);
-    text.and_then(|text| directory::write_identity(path, &text))
+    text.and_then(|text| migration::write_identity(path, &text))
         .map_err(|error| StartError::data_dir(path, "cannot write identity.toml", error))
 }
 

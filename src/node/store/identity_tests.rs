@@ -131,5 +131,5 @@ fn unreadable_files_do_not_count_as_absent() {
     for name in [COMPLETE, "peers.full.toml"] {
         std::os::unix::fs::symlink(name, path.join(name)).unwrap();
     }
-    assert_eq!([lost_log(path, 1).is_err(), directory::leave_legacy(path).is_err()], [true; 2]);
+    assert_eq!([lost_log(path, 1).is_err(), migration::write_identity(path, "").is_err()], [true; 2]);
 }
