@@ -415,6 +415,33 @@ mod tests {
         }
     }
 
+    #[derive(Debug)]
+    struct AtLevel(ClusterLevel);
+
+    impl PeerRegistry for AtLevel {
+        fn check(&self, _: NodeId, _: StoreId, _: Incarnation) -> Result<(), HelloError> {
+            Ok(())
+        }
+        fn level(&self) -> ClusterLevel {
+            self.0
+        }
+        fn connected(&self, _: NodeId, _: StoreId, _: Extensions) {}
+        fn pin(&self, _: NodeId) {}
+    }
+
+    #[test]
+    fn peer_of_0_1_3_is_rejected_once_the_level_has_risen() {
+        let mut hello = identity(1).hello(NodeId(2));
+        let mut welcome = identity(1).welcome();
+        hello.extensions.versions.wire_max = 7;
+        welcome.extensions.versions.wire_max = 7;
+        let error = HelloError::Version { expected: (8, 8), found: (1, 7) };
+        for (level, verdict) in [(ClusterLevel::Last, Ok(())), (ClusterLevel::Own, Err(error))] {
+            assert_eq!(identity(2).review_hello(&hello, &AtLevel(level), |_| Some((0, None))).map(drop), verdict);
+            assert_eq!(identity(2).review_welcome(NodeId(1), &welcome, &AtLevel(level)), verdict);
+        }
+    }
+
     fn run(number: u32, run: u64) -> Incarnation {
         Incarnation { number, run }
     }

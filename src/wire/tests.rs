@@ -453,6 +453,7 @@ fn error_of(kind: FrameKind, row: [u8; 64], body: &[u8], change: impl Fn(&mut [u
         FrameKind::Incarnation => incarnation::decode(&frame).err(),
         FrameKind::Founding => crate::wire::founding::FoundingNote::decode(&frame).err(),
         FrameKind::Engine => super::engine::EngineMessage::decode(&frame).err(),
+        FrameKind::Level => super::level::LevelNote::decode(&frame).err(),
         FrameKind::Relay => super::relay::decode(&frame).err(),
         FrameKind::Repair => super::repair::RepairMessage::decode(&frame).err(),
         FrameKind::Heartbeat => crate::wire::heartbeat::Heartbeat::decode(&frame, 2).err(),

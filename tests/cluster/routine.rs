@@ -1,4 +1,4 @@
-//! An operator's routine: waiting between restarts, the way back, slips with members, restores and starts.
+//! An operator's routine: waiting between restarts, slips with members, restores and starts.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -6,8 +6,8 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Command, Output, Stdio};
 
-use plimsoll::client::{Client, Writer, WriterError};
-use plimsoll::config::{CompatibleRelease, Config, TopicConfig};
+use plimsoll::client::Client;
+use plimsoll::config::{Config, TopicConfig};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
 use serde_json::{Value, json};
@@ -40,54 +40,6 @@ fn wait_returns_only_when_the_restarted_node_has_all_entries() {
     assert_says(&run(&cluster, &["wait"]), 0, "any one may stop");
     assert!(ledger.client.status(NodeId(3), ShardId(0), PATIENCE).unwrap().durable >= last);
     assert_says(&run(&cluster, &["wait", "--except", "3"]), 1, "has 2 of the 3 voters");
-}
-
-#[test]
-fn key_keeps_the_way_back_open_and_its_end_is_logged() {
-    let mut cluster = cluster("way-back", &ClusterOptions { nodes: 1, ..stable() });
-    let way_back = |cluster: &Cluster| {
-        let status: Value = serde_json::from_slice(&run(cluster, &["status", "--json"]).stdout).unwrap();
-        assert_eq!(status["releases"], json!([{ "node": 1, "release": env!("CARGO_PKG_VERSION") }]));
-        json!([status["way_back"]["release"], status["way_back"]["held_for"]])
-    };
-    cluster.reconfigure(ONE, |config| config.compatible_with = Some(CompatibleRelease::V0_1_1)).unwrap();
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    let refused = Writer::open(cluster.client_options(), ShardId(0)).map(drop);
-    assert_eq!(refused, Err(WriterError::EarlierRelease { node: ONE }));
-    assert_eq!(way_back(&cluster), json!(["0.1.0", "0.1.1"]));
-
-    cluster.kill(ONE).unwrap();
-    cluster.reconfigure(ONE, |config| config.compatible_with = None).unwrap();
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    Writer::open(cluster.client_options(), ShardId(0)).unwrap();
-    assert_eq!(way_back(&cluster), json!(["0.1.2", null]));
-    wait_for_nodes(&cluster, "a warning", || cluster.log(ONE).contains("the way back to release 0.1.1 has ended"));
-}
-
-#[test]
-fn key_of_a_follower_refuses_writers() {
-    let mut cluster = cluster("one-key", &stable());
-    cluster.reconfigure(NodeId(2), |config| config.compatible_with = Some(CompatibleRelease::V0_1_1)).unwrap();
-    cluster.start_all().unwrap();
-    assert_done(&run(&cluster, &["wait"]));
-    assert_done(&run(&cluster, &["transfer", "--shard", "0", "--to", "1"]));
-    let refused = Writer::open(cluster.client_options(), ShardId(0)).map(drop);
-    assert_eq!(refused, Err(WriterError::EarlierRelease { node: NodeId(2) }));
-}
-
-#[test]
-fn way_back_is_in_doubt_until_the_catalog_is_read() {
-    let mut cluster = cluster("unread", &ClusterOptions { shards: 3, kafka_shards: 2, ..stable() });
-    let release = |cluster: &Cluster| {
-        let status: Value = serde_json::from_slice(&run(cluster, &["status", "--json"]).stdout).unwrap_or_default();
-        status["way_back"]["release"].clone()
-    };
-    cluster.start(ONE).unwrap();
-    wait_for("one node doubts", || release(&cluster) == "0.1.1");
-    cluster.start(NodeId(2)).unwrap();
-    wait_for("a majority knows", || release(&cluster) == "0.1.0");
 }
 
 #[test]

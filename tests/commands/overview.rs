@@ -11,10 +11,7 @@ fn status_and_top_say_first_whether_all_is_well() {
     let status = run_expecting(0, &["status", "--config", &config]);
     let first = "all is well: 3 of 3 nodes answer, 1 of 1 shards serve\n";
     assert!(status.starts_with(first), "{status}");
-    assert!(
-        status.contains(&format!("release: {} on nodes 1, 2, 3\nway back: open", env!("CARGO_PKG_VERSION"))),
-        "{status}"
-    );
+    assert!(status.contains(&format!("release: {} on nodes 1, 2, 3\nlevel: ", env!("CARGO_PKG_VERSION"))), "{status}");
     assert!(status.lines().all(|line| line.len() <= 80), "{status}");
 
     let mut top = crate::plimsoll(&["top", "--config", &config, "--count", "1"]);

@@ -11,8 +11,9 @@ use crate::wire::engine::{EngineMessage, EngineNote, EngineState};
 
 const FIRST: ShardId = ShardId(0);
 
+/// The leases of these tests have no report, so they need the last level.
 fn trio() -> Trio {
-    let mut trio = Trio::new(1);
+    let mut trio = Trio::held_by(2);
     trio.serve_engines();
     trio
 }

@@ -15,6 +15,7 @@ mod health;
 mod heartbeats;
 mod large_records;
 mod latencies;
+mod level;
 mod link;
 mod observer;
 mod order;

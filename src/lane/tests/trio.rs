@@ -121,6 +121,15 @@ impl Trio {
         Trio::open(shards, |_, _| log::ClosingMark::default()).led_by_first()
     }
 
+    /// Returns lanes with one shard that stay at the last level, because one node has a hold.
+    pub(super) fn held_by(holder: usize) -> Trio {
+        let trio = Trio::open(1, |node, host| {
+            host.founding.saved.level.is_held = node == holder;
+            log::ClosingMark::default()
+        });
+        trio.led_by_first()
+    }
+
     pub(super) fn led_by_first(mut self) -> Trio {
         let Lane { shards: own, context: cx, .. } = &mut self.lanes[0];
         for shard in own {

@@ -365,45 +365,5 @@ impl SharedFounding {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-
-    #[test]
-    fn slow_start_does_not_count_as_waiting_for_peers() {
-        let directory = crate::support::temp_dir();
-        let mut config =
-            Config::load(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/example/node1.toml").as_ref()).unwrap();
-        config.data_dir = directory.path().to_owned();
-        let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
-        founding.lock().started_at = Instant::now().checked_sub(FOUNDING_DELAY);
-        assert!(founding.may_found());
-        crate::support::wait_for("a new wait for the peers", || {
-            founding.restart_delay();
-            !founding.may_found()
-        });
-    }
-
-    #[test]
-    fn history_has_format_2_until_its_founding_is_whole() {
-        const FIXTURE: &str = include_str!("../../../tests/formats/history-2");
-        let directory = crate::support::temp_dir();
-        let mut config =
-            Config::load(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/example/node1.toml").as_ref()).unwrap();
-        config.data_dir = directory.path().to_owned();
-        fs::write(config.data_dir.join(RESTORED_FILE), FIXTURE).unwrap();
-        let founding = SharedFounding::load(&config, None, &mut PeerRecords::default()).unwrap();
-        founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
-        let [given, saved] = [RESTORED_FILE, FILE].map(|name| config.data_dir.join(name));
-        let expected = HistoryFile { level: Some(7), ..read_toml(&given).unwrap().unwrap() };
-        assert_eq!(read_toml(&saved).unwrap(), Some(expected));
-
-        founding.lock().state.adopt(FoundingId::new(0x1234_5678_0000_0007).unwrap());
-        founding.save(&config.data_dir, &PeerRecords::default()).unwrap();
-        for name in [FILE, RESTORED_FILE] {
-            assert_eq!(read_toml::<HistoryFile>(&config.data_dir.join(name)).unwrap().unwrap().format, 1);
-        }
-    }
-}
+#[path = "founding_tests.rs"]
+mod tests;

@@ -2,7 +2,6 @@
 
 use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::client::{Client, Submit, SubmitOutcome};
-use plimsoll::config::CompatibleRelease;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::log::Reclaim;
 use plimsoll::machine::{KeyWrite, MachineError, Replicated};
@@ -260,18 +259,6 @@ fn new_store_takes_shard_0_while_no_engine_is_known() {
     run(&cluster, 0, "charter --shard 0 --reclaim saved");
     run(&cluster, 0, "kv put door open");
     assert!(run(&cluster, 0, "charter --shard 0").0.contains("until they are released"));
-}
-
-#[test]
-fn store_under_a_hold_writes_until_a_checkpoint_exists() {
-    let mut cluster = awaiting_engine("charter-hold", false);
-    plimsoll::node::hold_way_back(cluster.config(NodeId(1)), CompatibleRelease::V0_1_2).unwrap();
-    restart_with(&mut cluster, 1, Reclaim::Saved);
-    run(&cluster, 0, "kv put door open --shard 1");
-    save_checkpoint(&mut cluster);
-    let (_, refusal) = run(&cluster, 2, "kv put door shut --shard 1");
-    assert!(refusal.contains("way-back unhold") && refusal.contains("--state FILE"), "{refusal}");
-    run(&cluster, 0, "kv put door shut --shard 1 --state file");
 }
 
 #[test]

@@ -186,19 +186,16 @@ fn founders_and_joining_nodes_with_another_choice_are_rejected() {
 }
 
 #[test]
-fn status_shows_bundles_and_no_way_back() {
+fn status_shows_bundles() {
     for has_bundles in [false, true] {
         let mut cluster = with_choice("bundles-status", 1, has_bundles);
         cluster.start(NODE).unwrap();
         cluster.await_leaders().unwrap();
         let text = String::from_utf8(run(&cluster, NODE, &["status"]).stdout).unwrap();
-        assert_eq!([text.contains("\nbundles: "), text.contains("way back: closed")], [has_bundles; 2], "{text}");
+        assert_eq!(text.contains("\nbundles: "), has_bundles, "{text}");
         // Shard 1 has a lane of its own, whose log holds no bundles.
         let json = run(&cluster, NODE, &["status", "--json", "--shard", "1"]).stdout;
         let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
-        assert_eq!([json["has_bundles"] == true, json["way_back"]["release"].is_null()], [has_bundles; 2], "{json}");
-        let mut held = cluster.config(NODE).clone();
-        held.compatible_with = Some(plimsoll::config::CompatibleRelease::V0_1_1);
-        assert_eq!(held.check().is_err_and(|error| error.to_string().contains("engine.bundles")), has_bundles);
+        assert_eq!(json["has_bundles"], has_bundles, "{json}");
     }
 }

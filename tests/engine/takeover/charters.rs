@@ -65,17 +65,6 @@ fn store_beside_the_streams_keeps_its_keys_and_frees_its_room() {
 }
 
 #[test]
-fn store_beside_a_takeover_refuses_writes_under_a_hold() {
-    let cluster = with_streams("takeover-store-held", small(1, 2));
-    drop(plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap());
-    plimsoll::node::hold_way_back(cluster.config(NODE), plimsoll::config::CompatibleRelease::V0_1_2).unwrap();
-    let members = [Member::start(&cluster, 1, one_stream)];
-    leader(&members);
-    let refusal = open(&cluster, 1).submit(&put(b"door", b"open")).unwrap_err().to_string();
-    assert!(refusal.contains("way-back unhold"), "{refusal}");
-}
-
-#[test]
 fn status_names_a_store_that_is_in_the_way_or_too_long() {
     let cluster = with_streams("takeover-store-named", small(1, 3));
     let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();

@@ -8,7 +8,6 @@ use crate::client::ClientError;
 use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
 };
-use crate::limits::REWRITTEN_LOG_VERSION;
 use crate::types::{Index, NodeId, NodeSet, Purpose, ShardId};
 use crate::wire::client::Symptom;
 use crate::wire::engine::EngineState;
@@ -242,11 +241,9 @@ impl Overview {
                  no reader needs them"
             )
         };
-        let is_held = self.facts_of(node.node).is_some_and(|facts| !facts.allows_format(REWRITTEN_LOG_VERSION));
-        let key = if is_held { ", or end the hold for 0.1.0, with which one entry holds the whole log" } else { "" };
         Some(format!(
             "node {} uses {} % of its log; leaders reject submits from 87 % on, or earlier in a short log. {advice}. Or \
-             raise log.capacity_mib{key}",
+             raise log.capacity_mib",
             node.node,
             status.log_used_permille / 10,
         ))

@@ -1,0 +1,73 @@
+//! The level of three lanes, and the engines that it admits.
+
+use super::trio::{TIMEOUT, Trio};
+use super::*;
+use crate::identity::FoundingState;
+use crate::types::ClusterLevel::{self, Last, Own};
+use crate::wire::client::{LeaseReport, LeaseRequest, Symptom};
+
+fn change(trio: &mut Trio, node: usize, change: impl FnMut(&mut FoundingState)) {
+    trio.lanes[node].context.with_founding(change);
+}
+
+fn levels_after_a_while(trio: &mut Trio) -> Vec<ClusterLevel> {
+    trio.run_for(4 * TIMEOUT);
+    trio.lanes.iter().map(|lane| lane.context.level.cluster).collect()
+}
+
+/// Renews the lease at the leader's node as a library would, and returns whether the node grants it.
+fn is_granted(trio: &mut Trio, stream_shards: u32, level: u64) -> bool {
+    let lease = LeaseRequest { stream_shards, timeout: 100 * TIMEOUT, ..LeaseRequest::default() };
+    let report = LeaseReport { level, ..LeaseReport::default() };
+    let body = bytemuck::bytes_of(&report);
+    trio.request(&Request::Lease { request: 1, shard: ShardId(0), lease, report: body.into() }, body);
+    trio.turn();
+    let is_granted = matches!(decode_replies(&trio.take_replies()[0]).unwrap().next(), Some(Reply::Records { .. }));
+    assert_eq!(trio.lanes[0].context.engines.lease.is_some(), is_granted);
+    assert!(trio.lanes[0].health_reports().all(|(_, report)| report.has(Symptom::EngineRefused) != is_granted));
+    is_granted
+}
+
+#[test]
+fn hold_on_any_member_keeps_the_last_level() {
+    for holder in [0, 2] {
+        let mut trio = Trio::held_by(holder);
+        assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+        change(&mut trio, holder, |state| state.saved.level.is_held = false);
+        assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
+    }
+}
+
+#[test]
+fn node_that_has_missed_the_rise_learns_of_it() {
+    let mut trio = Trio::held_by(0);
+    trio.run_for(2 * TIMEOUT);
+    trio.isolate(2);
+    change(&mut trio, 0, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Own, Own, Last]);
+    trio.cuts.clear();
+    assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
+}
+
+#[test]
+fn engine_of_the_last_release_keeps_the_level_and_is_refused_after_the_rise() {
+    let mut trio = Trio::held_by(2);
+    trio.serve_engines();
+    assert!(is_granted(&mut trio, 1, 0));
+    change(&mut trio, 2, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+    assert!(is_granted(&mut trio, 1, Own as u64));
+    assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
+    assert!(!is_granted(&mut trio, 1, 0));
+    trio.submit(0, b"record");
+    trio.turn();
+    let reply = trio.take_replies().remove(0);
+    assert!(matches!(decode_replies(&reply).unwrap().next(), Some(Reply::Outcome { outcome: Outcome::Forbidden, .. })));
+}
+
+#[test]
+fn engine_before_the_last_release_is_refused_at_every_level() {
+    let mut trio = Trio::held_by(0);
+    trio.serve_engines();
+    assert!(!is_granted(&mut trio, 0, 0));
+}
