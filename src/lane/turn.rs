@@ -147,6 +147,7 @@ impl<P: Platform> Lane<P> {
         }
         cx.streams = Some(LaneStreams::new(table, shards.len()).into());
         cx.log.expect_engine();
+        cx.due_streams.insert_all();
         for shard in &mut *shards {
             shard.review_charter(cx);
             shard.restore_stream(cx);

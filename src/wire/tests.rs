@@ -453,11 +453,10 @@ fn error_of(kind: FrameKind, row: [u8; 64], body: &[u8], change: impl Fn(&mut [u
         FrameKind::Incarnation => incarnation::decode(&frame).err(),
         FrameKind::Founding => crate::wire::founding::FoundingNote::decode(&frame).err(),
         FrameKind::Engine => super::engine::EngineMessage::decode(&frame).err(),
-        FrameKind::Level => super::level::LevelNote::decode(&frame).err(),
         FrameKind::Relay => super::relay::decode(&frame).err(),
         FrameKind::Repair => super::repair::RepairMessage::decode(&frame).err(),
         FrameKind::Heartbeat => crate::wire::heartbeat::Heartbeat::decode(&frame, 2).err(),
-        FrameKind::PieceRequest | FrameKind::PieceReply => unreachable!("`checkpoint.rs` tests its own frames"),
+        FrameKind::PieceRequest | FrameKind::PieceReply | FrameKind::Level => unreachable!("tested in their own files"),
         FrameKind::Hello | FrameKind::Welcome | FrameKind::Reject => Greeting::decode(&frame).err(),
     }
     .unwrap()

@@ -10,12 +10,11 @@ use plimsoll::client::Client;
 use plimsoll::config::{Config, TopicConfig};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{NodeId, ShardId};
-use serde_json::{Value, json};
 
 use crate::health::{await_findings, await_page, run, started};
 use crate::ledger::Ledger;
 use crate::support::{KillOnDrop, has_program};
-use crate::{PATIENCE, assert_done, binary, cluster, stable, wait_for, wait_for_nodes};
+use crate::{PATIENCE, assert_done, binary, cluster, stable, wait_for};
 
 const ONE: NodeId = NodeId(1);
 

@@ -43,7 +43,8 @@ impl<P: Platform> Context<P> {
     /// so it neither leads nor confirms reads. `None` is a library before the last release.
     fn admit_library(&mut self, client: ClientRef, library: Option<ClusterLevel>) -> bool {
         // Most renewals change nothing, and need no lock.
-        let is_known = library == Some(ClusterLevel::Own) && self.engines.lease.is_some_and(|it| it.client == client);
+        let known = self.engines.lease.and_then(|lease| self.engines.report.library(&lease.terms));
+        let is_known = [library, known] == [Some(ClusterLevel::Own); 2];
         if is_known || library.is_some_and(|it| self.with_founding(|state| state.saved.level.admit_engine(it))) {
             return true;
         }

@@ -38,7 +38,11 @@ impl Bench {
             let decoded = wire::peer::decode(&frame).unwrap();
             decoded.map(|(shard, message, _)| (to, shard, message)).collect::<Vec<_>>()
         };
-        frames.into_iter().flat_map(messages).collect()
+        frames
+            .into_iter()
+            .filter(|(_, frame)| wire::level::LevelNote::decode(frame).is_err())
+            .flat_map(messages)
+            .collect()
     }
 
     /// Answers as both peers until the lane has no more messages at this time.
