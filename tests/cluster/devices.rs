@@ -13,14 +13,14 @@ use crate::ledger::Ledger;
 use crate::loop_device::LoopDevice;
 use crate::{cluster, small};
 
-enum TestDevice {
+pub(crate) enum TestDevice {
     Loop(LoopDevice),
     /// A device named in the environment. The test overwrites its content.
     Named(PathBuf),
 }
 
 impl TestDevice {
-    fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match self {
             TestDevice::Loop(device) => device.path(),
             TestDevice::Named(path) => path,
@@ -30,7 +30,7 @@ impl TestDevice {
 
 /// Returns three devices; the third has blocks of 4 KiB. `PLIMSOLL_DEVICES` may name other ones, separated by spaces;
 /// they must be blank. If it names fewer than three, the other nodes use files.
-fn devices(mib: u64) -> Option<Vec<TestDevice>> {
+pub(crate) fn devices(mib: u64) -> Option<Vec<TestDevice>> {
     match std::env::var("PLIMSOLL_DEVICES") {
         Ok(names) => Some(names.split_whitespace().map(|name| TestDevice::Named(name.into())).collect()),
         Err(_) => {

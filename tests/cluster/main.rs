@@ -9,6 +9,7 @@ mod asynchronous;
 mod backups;
 mod certificates;
 mod cores;
+mod decay;
 mod devices;
 mod directories;
 mod elections;
@@ -49,6 +50,7 @@ mod system_calls;
 mod takeover;
 mod traffic;
 mod way_back;
+mod windows;
 mod writers;
 
 use std::path::Path;

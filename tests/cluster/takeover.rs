@@ -5,11 +5,12 @@
 mod fixture;
 
 use plimsoll::client::Client;
-use plimsoll::local::{ClusterOptions, relax_timeouts};
+use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::node::Config;
 use plimsoll::types::{Index, NodeId, ShardId};
 
 use self::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
+use crate::devices::{TestDevice, devices};
 use crate::health::await_page;
 use crate::support::{PATIENCE, wait_for};
 use crate::{cluster, small};
@@ -18,14 +19,17 @@ const CAPACITY_MIB: u64 = 32;
 const RECORD_BYTES: usize = 256 << 10;
 const RECORDS_PER_LAP: usize = (CAPACITY_MIB << 20) as usize / RECORD_BYTES;
 
-#[test]
-fn engines_replace_each_other_while_the_logs_wrap_around() {
+fn shape() -> ClusterOptions {
     let tune = |config: &mut Config| {
         config.engine.streams = true;
         relax_timeouts(config);
     };
-    let shape = ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: CAPACITY_MIB, admin: true, tune, ..small() };
-    let mut cluster = cluster("takeover", &shape);
+    ClusterOptions { shards: 2, segment_mib: 8, capacity_mib: CAPACITY_MIB, admin: true, tune, ..small() }
+}
+
+#[test]
+fn engines_replace_each_other_while_the_logs_wrap_around() {
+    let mut cluster = cluster("takeover", &shape());
     start_with_sockets(&mut cluster);
     let mut members: Vec<Member> = (1..=3).map(|id| Member::attach(&cluster, id, |_| {})).collect();
     commit(&members, 1, 10, 100);
@@ -55,4 +59,58 @@ fn engines_replace_each_other_while_the_logs_wrap_around() {
         assert_eq!(member.digest().records, 20 + RECORDS_PER_LAP as u64);
     }
     assert_equal_tables(&members, 20 + RECORDS_PER_LAP as u64);
+}
+
+/// Kills the node of an engine, and drops that engine with its tables. Returns the node.
+fn kill(cluster: &mut Cluster, members: &mut Vec<Member>, position: usize) -> NodeId {
+    let node = NodeId(position as u32 + 1);
+    cluster.kill(node).unwrap();
+    members.remove(position);
+    node
+}
+
+/// Starts a killed node, with an engine whose tables are empty.
+fn revive(cluster: &mut Cluster, members: &mut Vec<Member>, node: NodeId) {
+    cluster.start(node).unwrap();
+    members.insert(node.0 as usize - 1, Member::attach(cluster, node.0, |_| {}));
+}
+
+/// Fills the logs four times. A follower is away for two laps, and then the leader is killed.
+fn fill_logs_while_nodes_are_killed(mut cluster: Cluster) {
+    start_with_sockets(&mut cluster);
+    let mut members: Vec<Member> = (1..=3).map(|id| Member::attach(&cluster, id, |_| {})).collect();
+    commit(&members, 0, RECORDS_PER_LAP / 2, RECORD_BYTES);
+
+    let follower = (leader(&members).0 + 1) % 3;
+    let away = kill(&mut cluster, &mut members, follower);
+    for stream in [0, 1] {
+        commit(&members, stream, RECORDS_PER_LAP, RECORD_BYTES);
+    }
+    // A checkpoint frees less than a whole log, so some engine must save in each lap.
+    assert!(members.iter().map(|member| member.observed().saves).sum::<u32>() >= 2);
+    revive(&mut cluster, &mut members, away);
+    commit(&members, 1, RECORDS_PER_LAP / 2, RECORD_BYTES);
+    assert_equal_tables(&members, 3 * RECORDS_PER_LAP as u64);
+    assert!(cluster.log(away).contains("fetched a checkpoint of"), "{}", cluster.log(away));
+    assert!(members[follower].observed().loads > 0);
+
+    let leading = leader(&members).0;
+    let killed = kill(&mut cluster, &mut members, leading);
+    commit(&members, 0, RECORDS_PER_LAP / 2, RECORD_BYTES);
+    revive(&mut cluster, &mut members, killed);
+    commit(&members, 1, RECORDS_PER_LAP / 2, RECORD_BYTES);
+    assert_equal_tables(&members, 4 * RECORDS_PER_LAP as u64);
+    cluster.check_running().unwrap();
+}
+
+#[test]
+fn laps_on_files_outlast_an_absent_node_and_a_killed_leader() {
+    fill_logs_while_nodes_are_killed(cluster("engine-laps", &shape()));
+}
+
+#[test]
+fn laps_on_devices_outlast_an_absent_node_and_a_killed_leader() {
+    let Some(devices) = devices(48) else { return };
+    let paths = devices.iter().map(TestDevice::path).map(Into::into).collect();
+    fill_logs_while_nodes_are_killed(cluster("engine-device-laps", &ClusterOptions { devices: paths, ..shape() }));
 }

@@ -1,11 +1,8 @@
 //! `plimsoll demo` with the cluster that it starts itself.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader};
-use std::path::Path;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::thread;
-use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -15,14 +12,11 @@ use crate::{json, output_texts, plimsoll, run, run_expecting, run_failing, turn}
 
 /// Runs the demo, which must find nothing wrong and leave no file behind. Returns its report.
 fn demo(arguments: &[&str]) -> serde_json::Value {
-    demo_within(temp_dir().path(), arguments)
-}
-
-fn demo_within(within: &Path, arguments: &[&str]) -> serde_json::Value {
     let _turn = turn();
-    let directory = within.display().to_string();
+    let within = temp_dir();
+    let directory = within.path().display().to_string();
     let result = json(&run_expecting(0, &[&["demo", "--json", "--dir", &directory], arguments].concat()));
-    assert_eq!(fs::read_dir(within).unwrap().count(), 0, "files were left behind");
+    assert_eq!(fs::read_dir(&within).unwrap().count(), 0, "files were left behind");
     for what in ["lost", "duplicated", "reordered", "unknown"] {
         assert_eq!(result[what], 0, "{what}: {result}");
     }
@@ -45,54 +39,11 @@ fn file_is_replicated_without_errors_across_two_killed_leaders() {
     assert_figures(&result["commit_us"]);
 }
 
-/// Opens the log lines of a running demo's three nodes, so that they stay readable when the demo has deleted them.
-fn open_node_logs(within: &Path) -> Option<Vec<File>> {
-    let cluster = fs::read_dir(within).ok()?.next()?.ok()?.path();
-    (1..=3).map(|node| File::open(cluster.join(format!("node-{node}.log"))).ok()).collect()
-}
-
-#[test]
-fn engine_fills_its_logs_four_times_while_a_node_is_away() {
-    let within = temp_dir();
-    let (result, logs) = thread::scope(|scope| {
-        let demo = scope.spawn(|| demo_within(within.path(), &["--laps", "4", "--kills", "1"]));
-        let mut logs = None;
-        while logs.is_none() && !demo.is_finished() {
-            thread::sleep(Duration::from_millis(10));
-            logs = open_node_logs(within.path());
-        }
-        (demo.join().unwrap(), logs.expect("the demo has written no logs"))
-    });
-    assert!(result["laps"].as_f64() >= Some(4.0), "{result}");
-    assert_eq!(result["kills"], 1, "{result}");
-    assert!(result["installs"].as_u64() >= Some(1), "{result}");
-    // A checkpoint frees less than a whole log, so some engine must save one in each lap.
-    let saved = result["checkpoints"].as_u64().unwrap();
-    assert!(saved >= 4, "{result}");
-    // Three nodes, each of which saved or fetched at least one checkpoint in each lap that it was there for.
-    let lines: String = logs.iter().map(|log| io::read_to_string(log).unwrap()).collect();
-    let fetched = lines.matches("fetched a checkpoint of").count() as u64;
-    assert!(fetched > 0 && saved + fetched >= 10, "{fetched} fetched: {result}");
-    assert_figures(&result["commit_us"]);
-}
-
 #[test]
 fn generated_log_without_kills_has_no_unknown_outcomes() {
     let result = demo(&["--kills", "0", "--seconds", "1"]);
     assert_eq!((&result["unknown"], &result["kills"]), (&0.into(), &0.into()), "{result}");
     assert!(result["acknowledged"].as_u64() > Some(100), "{result}");
-}
-
-#[test]
-fn demo_flips_bits_and_reports_their_repair() {
-    let result = demo(&["--flips", "4", "--seconds", "1"]);
-    assert!(result["flips"].as_u64() > Some(0) && result["repairs"] == result["flips"], "{result}");
-}
-
-#[test]
-fn demo_destroys_sectors_and_reports_their_repair() {
-    let result = demo(&["--sectors", "6", "--seconds", "1"]);
-    assert!(result["sectors"].as_u64() > Some(0) && result["repairs"] == result["sectors"], "{result}");
 }
 
 /// Returns the time in front of the line of progress with these words.

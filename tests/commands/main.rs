@@ -118,7 +118,7 @@ fn invalid_options_are_rejected_with_the_usage() {
         &["status", "--config", "x.toml", "--shard", "-1"],
         &["transfer", "--config", "x.toml", "--shard", "0"],
         &["demo", "--nodes", "0"],
-        &["demo", "--engine", "--laps", "3"],
+        &["demo", "--engine", "--input", "file"],
         &["demo", "--record-bytes", "64"],
         &["config", "import-mako"],
         &["log", "verify"],

@@ -42,7 +42,7 @@ const EXAMPLES: &[&str] = &[
     "kv watch door",
     "kv store",
     "demo --engine",
-    "demo --sectors 20",
+    "demo --kills 3",
     "doctor --config /etc/plimsoll/node.toml",
     "reload --config /etc/plimsoll/node.toml",
     "way-back hold 0.1.3 --config /etc/plimsoll/node.toml",

@@ -151,10 +151,3 @@ fn assert_demo_fields_remain(arguments: &str) {
 fn json_fields_of_the_demo_remain() {
     assert_demo_fields_remain("demo --json --seconds 1 --outstanding 4");
 }
-
-#[test]
-fn slow_json_fields_of_the_demo_with_laps_remain() {
-    if release_has("demo --laps 3") {
-        assert_demo_fields_remain("demo --json --laps 3");
-    }
-}

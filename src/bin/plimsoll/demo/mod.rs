@@ -3,13 +3,9 @@
 mod background;
 mod bank;
 mod check;
-mod flips;
 mod kills;
-mod laps;
 mod load;
 mod progress;
-mod sectors;
-mod windows;
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,12 +17,9 @@ use plimsoll::local::{Cluster, ClusterOptions};
 use serde_json::json;
 
 use self::check::Findings;
-use self::flips::{BitFlips, FlipCounts};
 use self::kills::LeaderKills;
-use self::laps::LapCounts;
 use self::load::Load;
 use self::progress::ProgressPrinter;
-use self::sectors::{LostSectors, SectorCounts};
 use crate::source::{NUMBER_BYTES, RecordSource};
 use plimsoll::local::program::{
     CommandError, CommandResult, Interrupt, LocalClusterArgs, print_line, quantiles_header, quantiles_json,
@@ -38,7 +31,7 @@ pub(crate) struct Arguments {
     #[command(flatten)]
     cluster: LocalClusterArgs,
     /// Run a replicated bank with bundles, kill its leading engine under load, and audit every answered transfer
-    #[arg(long, conflicts_with_all = ["input", "flips", "sectors", "laps"])]
+    #[arg(long, conflicts_with = "input")]
     engine: bool,
     /// Run as one process of that bank, with this configuration
     #[arg(long, value_name = "FILE", hide = true)]
@@ -55,19 +48,6 @@ pub(crate) struct Arguments {
     /// Leaders to kill during the run, up to 1000
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     kills: u32,
-    /// Bits to flip in the logs of the running nodes, up to 1000. The nodes repair them from each other
-    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "laps", value_parser = clap::value_parser!(u32).range(0..=1000))]
-    flips: u32,
-    /// Sectors of 4 KiB to destroy in the logs of the running nodes, up to 1000. The nodes repair them from each other
-    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with_all = ["laps", "flips"], value_parser = clap::value_parser!(u32).range(0..=1000))]
-    sectors: u32,
-    /// Run an engine that fills the logs this many times, from 3 to 1000. It saves checkpoints, so that old records can
-    /// be overwritten. A node is away for two laps and begins again with a checkpoint
-    #[arg(long, value_name = "N", conflicts_with_all = ["input", "seconds", "outstanding"], value_parser = clap::value_parser!(u32).range(3..=1000))]
-    laps: Option<u32>,
-    /// Empty block devices for the logs of the first nodes
-    #[arg(long, value_name = "PATH,..", value_delimiter = ',', requires = "laps")]
-    device: Vec<PathBuf>,
     /// Submits in flight over all shards, up to 4096
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
     outstanding: u32,
@@ -84,22 +64,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     if arguments.engine {
         return bank::run(arguments, &interrupt);
     }
-    if let Some(laps) = arguments.laps {
-        return laps::run(arguments, laps, &interrupt);
-    }
     let source = match &arguments.input {
         Some(path) => RecordSource::file(path, arguments.record_bytes)?,
         None => RecordSource::Generated { seed: seed() },
     };
     let printer = ProgressPrinter::new(arguments.json, source.count());
-    let mut options = ClusterOptions { segment_mib: 16, capacity_mib: 1 << 18, ..ClusterOptions::default() };
-    if arguments.flips + arguments.sectors > 0 {
-        if arguments.cluster.nodes < 2 {
-            let flag = if arguments.flips > 0 { "--flips" } else { "--sectors" };
-            return Err(CommandError::new(format!("{flag} needs a second copy to repair from; raise --nodes")));
-        }
-        options.tune = windows::scrub_continuously;
-    }
+    let options = ClusterOptions { segment_mib: 16, capacity_mib: 1 << 18, ..ClusterOptions::default() };
     let mut cluster = arguments.cluster.start("demo", options)?;
     printer.print(&format!("started {} nodes in {}", arguments.cluster.nodes, cluster.directory().display()));
     let outcome = run_load(arguments, &source, &printer, &mut cluster, &interrupt);
@@ -126,9 +96,6 @@ struct Report {
     /// Time from each kill of a leader to the next commit.
     failovers_ms: Vec<f64>,
     findings: Findings,
-    laps: Option<LapCounts>,
-    flips: Option<FlipCounts>,
-    sectors: Option<SectorCounts>,
 }
 
 fn run_load(
@@ -143,15 +110,7 @@ fn run_load(
     load.await_leaders(interrupt, cluster)?;
     printer.print("every shard has a leader");
     let duration = Duration::from_secs(arguments.seconds);
-    let flips = (arguments.flips > 0).then(|| BitFlips::start(cluster, arguments.flips, duration, seed()));
-    let mut sectors = (arguments.sectors > 0).then(|| LostSectors::start(cluster, arguments.sectors, duration, seed()));
     while !load.is_done() {
-        if let Some(sectors) = &mut sectors {
-            sectors.print(cluster, printer);
-        }
-        if let Some(flips) = &flips {
-            flips.print(printer);
-        }
         interrupt.check()?;
         cluster.check_running().map_err(CommandError::new)?;
         let progress = load.progress(duration);
@@ -160,8 +119,6 @@ fn run_load(
         load.step(duration, goal, kills.is_finished())?;
     }
     kills.finish(&mut load, cluster, interrupt)?;
-    let flips = flips.map(|flips| flips.finish(cluster, printer, interrupt)).transpose()?;
-    sectors.as_mut().map(|sectors| sectors.end(cluster, printer)).transpose()?;
     let totals = load.totals();
     printer
         .print(&format!("submitted {}, acknowledged {}; reading all replicas", totals.submitted, totals.acknowledged));
@@ -174,24 +131,18 @@ fn run_load(
         latencies: totals.latencies,
         failovers_ms: kills.failovers_ms(),
         findings,
-        laps: None,
-        flips,
-        sectors: sectors.map(|sectors| sectors.verify(cluster, printer, interrupt)).transpose()?,
     })
 }
 
 impl Report {
     /// Judges the run. An unknown outcome fails it, because that record may be missing.
     fn result(&self) -> CommandResult {
-        let is_repaired = self.flips.is_none_or(|counts| counts.repaired == counts.flipped)
-            && self.sectors.is_none_or(|counts| counts.repaired == counts.destroyed);
-        let is_whole = self.findings.is_clean() && self.unknown == 0;
-        if is_whole && is_repaired { CommandResult::Passed } else { CommandResult::Failed }
+        if self.findings.is_clean() && self.unknown == 0 { CommandResult::Passed } else { CommandResult::Failed }
     }
 
     fn to_json(&self) -> serde_json::Value {
-        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, .. } = self;
-        let mut result = json!({
+        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings } = self;
+        json!({
             "submitted": submitted,
             "acknowledged": acknowledged,
             "unknown": unknown,
@@ -203,29 +154,14 @@ impl Report {
             "kills": failovers_ms.len(),
             "failover_ms": failovers_ms,
             "commit_us": quantiles_json(latencies),
-        });
-        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = &self.laps {
-            result["laps"] = json!((laps * 10.0).round() / 10.0);
-            result["log_mib"] = json!(log_mib);
-            result["checkpoints"] = json!(checkpoints);
-            result["installs"] = json!(installs);
-        }
-        if let Some(FlipCounts { flipped, repaired }) = self.flips {
-            result["flips"] = json!(flipped);
-            result["repairs"] = json!(repaired);
-        }
-        if let Some(SectorCounts { destroyed, repaired }) = self.sectors {
-            result["sectors"] = json!(destroyed);
-            result["repairs"] = json!(repaired);
-        }
-        result
+        })
     }
 
     fn print(&self, as_json: bool) {
         if as_json {
             return print_line(&self.to_json().to_string());
         }
-        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings, .. } = self;
+        let Report { submitted, acknowledged, unknown, resubmitted, latencies, failovers_ms, findings } = self;
         print_line("");
         print_line(&quantiles_header("microseconds"));
         print_line(&quantiles_row("commit", latencies));
@@ -236,17 +172,6 @@ impl Report {
         print_line(&format!(
             "submitted {submitted}, acknowledged {acknowledged}, unknown {unknown}, submitted again {resubmitted}"
         ));
-        if let Some(LapCounts { laps, log_mib, checkpoints, installs }) = &self.laps {
-            print_line(&format!(
-                "filled logs of {log_mib} MiB {laps:.1} times; saved {checkpoints} checkpoints, {installs} began with another node's"
-            ));
-        }
-        if let Some(FlipCounts { flipped, repaired }) = self.flips {
-            print_line(&format!("flipped {flipped} bits in the logs, {repaired} repaired"));
-        }
-        if let Some(SectorCounts { destroyed, repaired }) = self.sectors {
-            print_line(&format!("destroyed {destroyed} sectors in the logs, {repaired} repaired"));
-        }
         print_line(&format!(
             "lost {}, duplicated {}, reordered {}, replicas {}",
             findings.lost,
@@ -276,9 +201,6 @@ mod tests {
             latencies: histogram(),
             failovers_ms: Vec::new(),
             findings: Findings { replicas_identical: true, ..Findings::default() },
-            laps: None,
-            flips: None,
-            sectors: None,
         };
         assert!(matches!(report.result(), CommandResult::Passed));
         report.acknowledged = 1;

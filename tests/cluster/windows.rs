@@ -1,4 +1,4 @@
-//! Reads random parts of the logs of running nodes, in which the demo then does damage.
+//! Reads random parts of the logs of running nodes, in which a test then does damage.
 
 use std::fs::File;
 use std::io;
@@ -9,15 +9,11 @@ use std::path::{Path, PathBuf};
 use plimsoll::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES};
 use plimsoll::local::Cluster;
 use plimsoll::log::record::{self, RecordHeader};
-use plimsoll::node::Config;
 use plimsoll::types::NodeId;
 use plimsoll::types::random::Random;
 
 /// Length of a window. It holds a batch and the headers that prove it.
 const WINDOW_BYTES: usize = 2 * BATCH_BYTES_MAX;
-
-/// Draws without a result after which the logs count as too short for more damage.
-pub(super) const MISSES_MAX: u32 = 100;
 
 /// The directory of each lane of each node.
 pub(super) struct LaneLogs(Vec<(NodeId, PathBuf)>);
@@ -38,12 +34,6 @@ pub(super) struct ProvenBatch {
     pub(super) bytes: Range<usize>,
     /// Position and header of each entry.
     pub(super) entries: Vec<(usize, RecordHeader)>,
-}
-
-/// Lets a node look for damage all the time.
-pub(super) fn scrub_continuously(config: &mut Config) {
-    config.log.scrub_interval_s = Some(1);
-    config.log.scrub_mib_per_s = Some(256);
 }
 
 impl LaneLogs {
