@@ -10,7 +10,7 @@
 
 use super::Context;
 use crate::lane::Platform;
-use crate::types::{Purpose, ShardId};
+use crate::types::ShardId;
 
 impl<P: Platform> Context<P> {
     pub(crate) fn is_reserved(&self, shard: ShardId) -> bool {
@@ -31,14 +31,5 @@ impl<P: Platform> Context<P> {
     /// Whether the shard is a stream of an engine, or may become one.
     pub(crate) fn is_stream(&self, shard: ShardId) -> bool {
         self.streams.is_some() && !self.is_reserved(shard)
-    }
-
-    /// Returns the purpose that a shard has on this node, whose file may keep it free for the gateway.
-    pub(crate) fn with_reservation(&self, shard: ShardId, purpose: Purpose) -> Purpose {
-        if purpose == Purpose::Open && self.is_reserved(shard) {
-            Purpose::of_kafka(shard, self.reserved.end)
-        } else {
-            purpose
-        }
     }
 }

@@ -102,3 +102,9 @@ impl LaneStreams {
         }
     }
 }
+
+/// Returns the last entry that the shard's log has dropped, or an earlier one if only no-ops follow it.
+pub(crate) fn last_dropped<D: Disk>(log: &Log<D>, shard: ShardId) -> Index {
+    let before = log.first(shard).previous();
+    StreamBase::decode(log.shard(shard).base_state()).map_or(before, |base| base.last_used.min(before))
+}

@@ -5,7 +5,7 @@ use core::time::Duration;
 use crate::lane::context::Context;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
-use crate::types::{Purpose, Time};
+use crate::types::Time;
 
 /// Unchanged charters that one review visits.
 const CHARTERS_PER_REVIEW: usize = 8;
@@ -37,7 +37,7 @@ impl SpaceWatch {
     /// Reviews the log's space. Called once per heartbeat.
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         cx.active.take_members(&mut cx.searching);
-        let is_missed = |shard: &Shard| shard.charter.in_force.purpose == Purpose::Machine && shard.may_lack_commits();
+        let is_missed = |shard: &Shard| shard.keeper.is_for_machine() && shard.may_lack_commits();
         cx.admission.misses_machine =
             cx.log.has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
         if !self.has_recovered(cx) {

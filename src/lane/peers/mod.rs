@@ -55,7 +55,7 @@ impl Peers {
                 }
                 cx.connected_peers.insert(peer, cx.host().tag_of(peer));
                 for shard in &mut *shards {
-                    shard.charter.forget(peer);
+                    shard.keeper.forget(peer);
                 }
                 heartbeats::on_connected(shards, cx);
                 catch_up::on_contact(cx, peer, true);

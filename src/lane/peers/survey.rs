@@ -166,7 +166,7 @@ impl Surveys {
         let is_sent = send(link, peer, RepairMessage::Sketch { shard, round, body: &sketch.encode() });
         // The note goes second, or its repeats could use up the room for which the sketch waits.
         if is_sent && sketch.before().is_some() {
-            send_note(link, peer, shards[position].charter.note(shard, [cx.options.node, peer]));
+            send_note(link, peer, shards[position].keeper.note(shard, [cx.options.node, peer]));
         }
         self.questions.extend((!is_sent).then_some(question));
         is_sent

@@ -10,7 +10,7 @@ use crate::lane::context::{Admission, Context};
 use crate::limits::{BATCH_BYTES_MAX, PART_TIMEOUT};
 use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, NoRoom, RecordClass};
-use crate::types::{EntryId, NodeId, Purpose};
+use crate::types::{EntryId, NodeId};
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
 
 /// The memory for incomplete records is used up.
@@ -169,7 +169,7 @@ impl Shard {
             let needs_all = record.appended_parts == 0;
             let room = if needs_all { cx.log.make_room_for_all(self.id, record.parts.bytes.len()) } else { Ok(()) };
             // A machine that outgrows its share with this record still gets all of it.
-            let shard = Some(self.id).filter(|_| self.charter.in_force.purpose != Purpose::Machine);
+            let shard = Some(self.id).filter(|_| !self.keeper.is_for_machine());
             match room.and_then(|()| cx.log.room_for_class(shard, RecordClass::Record, payload.len())) {
                 Ok(()) if record.appended_bytes < batch_end => {}
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),

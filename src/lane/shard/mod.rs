@@ -15,6 +15,7 @@ pub(super) mod charter;
 mod class;
 mod follower;
 mod handover;
+mod keeping;
 pub(super) mod large_records;
 mod members;
 pub(super) mod noop;
@@ -28,15 +29,14 @@ mod watchers;
 mod writer;
 
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
 
 use self::balance::LeaderBalance;
-use self::charter::CharterCopy;
+use self::charter::ShardKeeper;
+use self::charter::releases::ShardReleases;
 use self::large_records::LargeRecord;
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::reads::Reads;
-use self::release::ReleaseRequest;
 use self::report::CommitSamples;
 use self::rest::{Rest, RestState};
 use self::stream::ShardStream;
@@ -81,16 +81,12 @@ pub(super) struct Shard {
     pub(super) applied: Index,
     /// A large record that is being appended over several turns.
     pub(super) large_record: Option<LargeRecord>,
-    /// The last release that this node appended as a leader, and its term.
-    last_release: (Term, Index),
-    /// Last index that clients have released in a term of this leader, which may not know yet that it is committed.
-    requested_release: (Term, Index),
-    waiting_releases: Vec<ReleaseRequest>,
+    releases: ShardReleases,
     pub(super) reads: Reads,
     pub(super) watchers: Watchers,
     pub(super) stream: ShardStream,
     pub(super) writer: ShardWriter,
-    pub(super) charter: CharterCopy,
+    pub(super) keeper: ShardKeeper,
     /// Attempts to transfer leadership because this node cannot serve.
     pub(super) transfer_attempts: TransferAttempts,
     pub(super) blocked: BlockedWatch,
@@ -135,14 +131,12 @@ impl Shard {
             durable: last.get().index,
             applied: before.index,
             large_record: None,
-            last_release: (Term(0), Index::ZERO),
-            requested_release: (Term(0), Index::ZERO),
-            waiting_releases: Vec::new(),
+            releases: ShardReleases::default(),
             reads: Reads::default(),
             watchers: Watchers::default(),
             stream: ShardStream::default(),
             writer: ShardWriter::default(),
-            charter: CharterCopy::default(),
+            keeper: ShardKeeper::default(),
             transfer_attempts: TransferAttempts::default(),
             blocked: BlockedWatch::default(),
             balance: LeaderBalance::default(),
@@ -385,14 +379,12 @@ impl Shard {
 
     fn send_messages<P: Platform>(&mut self, cx: &mut Context<P>, spans: &[AppendSpan]) {
         cx.timers.set(self.position, self.raft.next_wake());
-        let (term, requested) = self.requested_release;
         let is_spent = self.raft.fitness() == Fitness::Impaired
             && self.raft.leader().is_some()
             && cx.reports_spent_reserve(self.id);
         for (to, mut message) in cx.effects.messages.drain(..) {
             if let Message::Append { count: 0, released, .. } = &mut message {
-                let requested = if term == self.raft.term() { requested } else { Index::ZERO };
-                *released = cx.log.shard(self.id).released().max(requested);
+                *released = cx.log.shard(self.id).released().max(self.releases.requested_in(self.raft.term()));
             }
             if is_spent
                 && let Message::AppendAccepted(ack) = &mut message
@@ -401,8 +393,8 @@ impl Shard {
                 *ack = ack.with_spent_reserve();
             }
             cx.outbox.push(to, self.id, message, spans, &cx.log);
-            if !self.charter.settled.contains(to) {
-                self.charter.tell(&mut cx.outbox, self.id, [cx.options.node, to]);
+            if self.keeper.owes_note(to) {
+                cx.outbox.push_note(to, self.keeper.tell(self.id, [cx.options.node, to]));
             }
         }
         self.reads.answer_indexes(cx, self.raft.leader());

@@ -4,12 +4,12 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use super::Shard;
-use super::stream::last_dropped;
 use crate::io::ClientTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::{ClientRef, Clients, has_share};
 use crate::lane::context::engines::EngineWatch;
+use crate::lane::context::streams::last_dropped;
 use crate::limits::{
     APPEND_BYTES_MAX, ENTRY_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX, RECORD_ALIGN_BYTES,
 };
@@ -369,7 +369,7 @@ fn misses_records<P: Platform>(cx: &Context<P>, source: &Shard, read: LogRead, t
     // An engine reads all shards, and must not wait for a checkpoint of a machine's commands.
     let is_engine = cx.is_stream(source.id) && cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
     first_record <= dropped.min(cx.log.shard(source.id).last_dropped_record())
-        && (!is_engine || dropped > source.charter.in_force.foreign_through())
+        && (!is_engine || dropped > source.keeper.in_force().foreign_through())
 }
 
 /// Answers a request for the registry if the client has room. Returns whether it did.

@@ -1,26 +1,15 @@
 //! Releases: entries that let all nodes drop earlier entries. A release ends between two records.
 
+use super::charter::releases::ReleaseRequest;
 use super::{Shard, empty_entry};
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::clients::{AcceptedSubmit, ClientRef, has_share};
-use crate::limits::READS_WAITING_MAX;
+use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::log::NewEntry;
 use crate::log::record::RecordKind;
 use crate::raft::Role;
-use crate::types::{Acks, Index, Term, Timestamp};
+use crate::types::{Acks, Index, Timestamp};
 use crate::wire::client::{BusyReason, Outcome};
-
-/// A release that a leader has accepted. It may wait for a read of the log, or for a large record.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReleaseRequest {
-    client: ClientRef,
-    request: u64,
-    term: Term,
-    /// The last entry to release. It moves down to the end of a record.
-    through: Index,
-    is_rounded: bool,
-}
 
 /// Continues the releases that wait, and removes those that have ended.
 #[cold]
@@ -28,7 +17,7 @@ pub(crate) fn continue_all<P: Platform>(shards: &mut [Shard], cx: &mut Context<P
     let mut from = 0;
     while let Some(at) = cx.releasing.next(from) {
         cx.releasing.remove(at);
-        for release in core::mem::take(&mut shards[at].waiting_releases) {
+        for release in shards[at].releases.take_waiting() {
             cx.clients.remove_request(release.client);
             shards[at].continue_release(cx, release);
         }
@@ -49,8 +38,7 @@ impl Shard {
         if through > last {
             return cx.clients.answer(client, request, self.append_rejection(cx).unwrap_or(Outcome::Invalid));
         }
-        let waiting = self.waiting_releases.len();
-        if !has_share(cx.clients.pending_requests(client), waiting, READS_WAITING_MAX) {
+        if !self.releases.has_place(cx.clients.pending_requests(client)) {
             return cx.clients.answer(client, request, Outcome::Busy(BusyReason::Earlier));
         }
         let unfinished_parts = self.large_record.as_ref().map_or(0, |record| record.appended_parts as u64);
@@ -67,14 +55,14 @@ impl Shard {
             // before it finds room only after they have dropped the rest. Heartbeats tell the followers, which may know
             // of more commits than the leader.
             self.note_released(cx, release.through);
-            self.requested_release = self.requested_release.max((release.term, release.through));
+            self.releases.note_requested(&release);
             self.keep_awake(cx);
         }
         let rejection = self.append_rejection(cx).or_else(|| self.term_rejection(release.term));
         if rejection.is_none() && (!release.is_rounded || self.large_record.is_some()) {
             cx.clients.add_request(release.client);
             cx.releasing.insert(self.position);
-            self.waiting_releases.push(release);
+            self.releases.wait(release);
         } else if let Some(outcome) = rejection.or_else(|| self.append_release(cx, release)) {
             cx.clients.answer(release.client, release.request, outcome);
         }
@@ -82,7 +70,7 @@ impl Shard {
 
     /// Appends the entry of a release. Returns the outcome if the release gets no entry.
     fn append_release<P: Platform>(&mut self, cx: &mut Context<P>, release: ReleaseRequest) -> Option<Outcome> {
-        let ReleaseRequest { client, request, term, through, .. } = release;
+        let ReleaseRequest { client, request, through, .. } = release;
         // A full log must accept a release, so the room that leaders leave to followers counts, too.
         if cx.log.writer().room_for_release().is_err() {
             return Some(Outcome::Busy(BusyReason::Room));
@@ -91,12 +79,12 @@ impl Shard {
             return Some(Outcome::Busy(BusyReason::Earlier));
         }
         self.note_released(cx, through);
-        if self.last_release >= (term, through) && self.applied == self.raft.last().index {
+        if self.releases.is_appended(&release) && self.applied == self.raft.last().index {
             return Some(Outcome::Accepted);
         }
         let id = self.raft.propose().expect("this node leads and transfers nothing");
         cx.log.append(NewEntry { serial: through.0, ..empty_entry(self.id, id, RecordKind::Release) }, &[]);
-        self.last_release = self.last_release.max((id.term, through));
+        self.releases.note_appended(&release);
         cx.active.insert(self.position);
         self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) });
         None
@@ -106,7 +94,7 @@ impl Shard {
     pub(super) fn note_released<P: Platform>(&self, cx: &mut Context<P>, through: Index) {
         let finished = match cx.streams {
             // An engine's entries are dropped only once a checkpoint covers them.
-            Some(_) => self.stream.reported.min(self.charter.in_force.foreign_through()),
+            Some(_) => self.stream.reported.min(self.keeper.in_force().foreign_through()),
             None if cx.log.has_writers() => self.writer.covered(),
             None => self.applied,
         };

@@ -152,7 +152,7 @@ impl Shard {
         report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.shard(self.id).holds_state());
         report.note(Symptom::AcceptsShrinks, true);
-        self.report_charter(cx, &mut report);
+        self.keeper.report(&self.keep_facts(cx), &mut report);
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
         report.gateway = self.gateway_report;
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());

@@ -304,10 +304,11 @@ impl Shard {
     fn answer_lease<P: Platform>(&self, cx: &Context<P>) -> LeaseAnswer {
         let is_lost = cx.streams.as_ref().is_some_and(|streams| streams.table.has_lost_checkpoint());
         let members = self.raft.members();
+        let awaits_first_save = self.keeper.awaits_first_save() && !cx.is_saved(self.id);
         let (serving, address) = self.serving_engine(cx).unzip();
         LeaseAnswer {
             engines: self.survey_engines(cx),
-            advice: cx.engines.save_requests.advice(is_lost).inviting(self.awaits_first_save(cx)),
+            advice: cx.engines.save_requests.advice(is_lost).inviting(awaits_first_save),
             spares: cx.engines.spares(members.voters),
             resync: cx.engines.resync.order(),
             round: cx.engines.notes.iter().map(|it| it.card.round).max().unwrap_or_default(),

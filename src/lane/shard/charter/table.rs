@@ -4,7 +4,7 @@ use crate::types::Purpose;
 
 /// A request, as far as it matters to a shard's owner. Reads matter to nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::lane) enum ShardUse {
+pub(crate) enum ShardUse {
     /// A plain record, or a record of the engine beside the node. Machines send their commands as plain records.
     Record,
     /// A request from the network that moves the clock of a stream, or a plain record that a takeover would lose.

@@ -10,7 +10,7 @@ use crate::lane::shard::Shard;
 use crate::limits::{CLAIM_TIMESTAMP, SUBMITS_PENDING_MAX};
 use crate::log::record::RecordKind;
 use crate::log::{NewEntry, record};
-use crate::types::{Acks, EntryId, Epoch, Index, Purpose, ShardId, Stamp, Time, Timestamp};
+use crate::types::{Acks, EntryId, Epoch, Index, ShardId, Stamp, Time, Timestamp};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, REGISTRY_SHARD};
 use crate::wire::client::{BusyReason, Outcome, StreamRequest};
@@ -73,7 +73,7 @@ impl Shard {
         let cut_due = *leader.cut_due.get_or_insert(position.is_open());
         let has_ended = leader.has_ended || position.has_ended();
         // A machine may have taken the shard while another leader registered it.
-        let is_taken = self.charter.in_force.purpose == Purpose::Machine;
+        let is_taken = self.keeper.is_for_machine();
         let Some(floor) = table.floor(self.id).filter(|_| !has_ended && !is_taken) else {
             // Not registered, or ended for good. The registry shard must still close epochs.
             if self.id == REGISTRY_SHARD {

@@ -13,6 +13,7 @@ use super::Shard;
 use crate::io::Disk;
 use crate::lane::Platform;
 use crate::lane::context::Context;
+use crate::lane::context::streams::last_dropped;
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::Log;
 use crate::log::record::{RecordHeader, RecordKind};
@@ -156,10 +157,4 @@ impl Shard {
         self.stream.publish(self.id, &streams.table);
         cx.due_streams.insert(self.position);
     }
-}
-
-/// Returns the last entry that the shard's log has dropped, or an earlier one if only no-ops follow it.
-pub(crate) fn last_dropped<D: Disk>(log: &Log<D>, shard: ShardId) -> Index {
-    let before = log.first(shard).previous();
-    StreamBase::decode(log.shard(shard).base_state()).map_or(before, |base| base.last_used.min(before))
 }

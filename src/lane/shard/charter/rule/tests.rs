@@ -1,0 +1,139 @@
+//! Tables of cases for [`decide`]. Node 1 decides, as one of three voters.
+
+use super::*;
+use crate::types::KeepRule::{self, Checkpointed, Oldest, Released};
+
+fn nodes(ids: &[u32]) -> NodeSet {
+    ids.iter().copied().map(NodeId).collect()
+}
+
+/// Returns the files of the nodes 1, 2 and so on: `o` says "oldest", `s` says "saved", `k` says "oldest" and reserves
+/// the shard for Kafka, and `?` is unknown.
+fn files(letters: &str) -> MemberFiles {
+    let mut files = MemberFiles::default();
+    for (id, letter) in (1..).zip(letters.chars()).filter(|(_, letter)| *letter != '?') {
+        files.note(NodeId(id), letter == 's', letter == 'k');
+    }
+    files
+}
+
+fn leader() -> KeepFacts {
+    KeepFacts {
+        node: NodeId(1),
+        leads: true,
+        term: Term(7),
+        last: Index(100),
+        members: nodes(&[1, 2, 3]),
+        voters: nodes(&[1, 2, 3]),
+        connected: nodes(&[2, 3]),
+        is_registry: false,
+        kafka_purpose: Purpose::Partition,
+        has_records: true,
+        has_writer: false,
+        last_state_part: None,
+        serves_engine: false,
+        has_takeover: false,
+        has_bundles: false,
+        has_had_checkpoint: false,
+        is_registered: false,
+        is_stream_open: false,
+    }
+}
+
+fn follower() -> KeepFacts {
+    KeepFacts { leads: false, ..leader() }
+}
+
+/// Returns a first version on which all files have agreed.
+fn declared(keeps: bool) -> Charter {
+    Charter { revision: 1, keeps, files_keep: keeps, ..Charter::default() }
+}
+
+/// A name, the held charter, the files, the other facts, and the expected rule and revision.
+type RuleCase = (&'static str, Charter, &'static str, KeepFacts, KeepRule, u32);
+
+fn check(is_saved: bool, cases: &[RuleCase]) {
+    for (name, held, letters, facts, rule, revision) in cases {
+        let next = decide(*held, &files(letters), facts, || is_saved);
+        assert_eq!((next.in_force.rule(), next.held.revision), (*rule, *revision), "{name}");
+        let again = decide(next.held, &files(letters), facts, || is_saved);
+        assert_eq!((again.held, again.in_force), (next.held, next.in_force), "{name}: a second review changes it");
+    }
+}
+
+#[test]
+fn first_charter_drops_records_only_if_two_files_or_a_majority_say_so() {
+    let none = Charter::default();
+    let alone = KeepFacts { members: nodes(&[1]), voters: nodes(&[1]), ..leader() };
+    #[rustfmt::skip]
+    check(false, &[
+        ("own file alone",       none, "o??",  follower(), Checkpointed, 0),
+        ("leader's file alone",  none, "o??",  leader(),   Checkpointed, 0),
+        ("confirmed",            none, "oo?",  follower(), Oldest,       0),
+        ("contradicted",         none, "os?",  follower(), Checkpointed, 0),
+        ("majority",             none, "oo?",  leader(),   Oldest,       1),
+        ("one file keeps",       none, "oos",  leader(),   Checkpointed, 1),
+        ("a stranger's file",    none, "ooos", leader(),   Oldest,       1),
+        ("only voter",           none, "o",    alone,      Oldest,       1),
+    ]);
+}
+
+#[test]
+fn one_file_can_only_make_a_shard_keep_more() {
+    let [oldest, saved] = [false, true].map(declared);
+    let disputed = Charter { is_disputed: true, ..oldest };
+    let pinned = Charter { is_pinned: true, ..saved };
+    let cut_off = KeepFacts { connected: nodes(&[2]), ..leader() };
+    #[rustfmt::skip]
+    check(false, &[
+        ("all drop",             oldest,   "ooo", leader(),   Oldest,       1),
+        ("own file keeps",       oldest,   "soo", follower(), Checkpointed, 1),
+        ("own file reserves",    oldest,   "koo", follower(), Released,     1),
+        ("a peer's file keeps",  oldest,   "oso", leader(),   Checkpointed, 2),
+        ("only a leader amends", oldest,   "oso", follower(), Oldest,       1),
+        ("dispute lasts",        disputed, "oo?", leader(),   Checkpointed, 1),
+        ("dispute ends",         disputed, "ooo", leader(),   Oldest,       2),
+        ("own file drops",       saved,    "oss", leader(),   Checkpointed, 1),
+        ("a file is unknown",    saved,    "oo?", leader(),   Checkpointed, 1),
+        ("a member is away",     saved,    "ooo", cut_off,    Checkpointed, 1),
+        ("a follower waits",     saved,    "ooo", follower(), Checkpointed, 1),
+        ("all files change",     saved,    "ooo", leader(),   Oldest,       2),
+        ("pinned",               pinned,   "ooo", leader(),   Checkpointed, 2),
+    ]);
+}
+
+#[test]
+fn use_of_a_shard_changes_its_rule() {
+    let [oldest, saved] = [false, true].map(declared);
+    let topic = Charter { purpose: Purpose::Partition, ..oldest };
+    let machine = Charter { purpose: Purpose::Machine, ..saved };
+    let given_up = Charter { given_up: Index(50), ..saved };
+    let state = KeepFacts { last_state_part: Some(Index(50)), ..leader() };
+    let engine = KeepFacts { serves_engine: true, ..leader() };
+    let opened = KeepFacts { is_stream_open: true, ..engine };
+    #[rustfmt::skip]
+    check(false, &[
+        ("earlier topic",        oldest,   "kk?", leader(), Released,     2),
+        ("topic without files",  topic,    "ooo", leader(), Released,     1),
+        ("stored state",         saved,    "sss", state,    Released,     2),
+        ("state given up",       given_up, "sss", state,    Checkpointed, 1),
+        ("machine has left",     machine,  "sss", leader(), Checkpointed, 2),
+        ("machine has claimed",  machine,  "sss", engine,   Released,     1),
+        ("stream was opened",    machine,  "sss", opened,   Checkpointed, 2),
+    ]);
+}
+
+#[test]
+fn first_checkpoint_of_a_takeover_makes_its_streams_keep_records() {
+    let oldest = declared(false);
+    let raw = KeepFacts { serves_engine: true, is_registered: true, ..leader() };
+    let takeover = KeepFacts { has_takeover: true, ..raw };
+    let beside = KeepFacts { is_registered: false, ..takeover };
+    check(false, &[("not saved", oldest, "ooo", takeover, Oldest, 2)]);
+    #[rustfmt::skip]
+    check(true, &[
+        ("saved",      oldest, "ooo", takeover, Checkpointed, 2),
+        ("raw stream", oldest, "ooo", raw,      Oldest,       2),
+        ("no stream",  oldest, "ooo", beside,   Oldest,       1),
+    ]);
+}
