@@ -150,8 +150,8 @@ fn disconnect_clients<P: Platform>(
     let mut unknown_submits = 0;
     for shard in shards {
         unknown_submits += shard.pending_submits();
-        cx.clients.answer_unknown(&mut shard.awaiting_commit);
-        cx.clients.answer_unknown(&mut shard.awaiting_durable);
+        shard.pending.give_up_commits(&mut cx.clients);
+        shard.pending.give_up_writes(&mut cx.clients);
         shard.reads.clear();
         shard.abandon_large_record(cx, None);
     }

@@ -31,7 +31,7 @@ impl<P: Platform> Lane<P> {
     pub fn shard_metrics(&self) -> impl Iterator<Item = ShardMetrics> + '_ {
         self.shards.iter().map(|shard| ShardMetrics {
             status: shard.status(&self.context),
-            applied: shard.applied,
+            applied: shard.pending.applied(),
             first: self.context.log.first(shard.id),
             pinned_bytes: self.context.log.pinned_bytes(shard.id),
             pending_submits: shard.pending_submits(),

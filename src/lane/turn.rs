@@ -322,7 +322,7 @@ impl<P: Platform> Lane<P> {
         peers.pin(shards, cx, link);
         cx.latencies.end_apply(clock);
         cx.clients.send(client_transport);
-        cx.latencies.end_reply(|at| (&shards[at].raft, shards[at].durable), cx.now, clock);
+        cx.latencies.end_reply(|at| (&shards[at].raft, shards[at].pending.durable()), cx.now, clock);
         streams::release_scanned(shards, cx);
         answered
     }
@@ -552,7 +552,7 @@ fn expire_submits<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     if cx.now >= cx.timers.unknown_deadline {
         cx.timers.unknown_deadline = Time::NEVER;
         for shard in shards.iter_mut().filter(|shard| shard.raft.role() != Role::Leader) {
-            cx.clients.answer_unknown(&mut shard.awaiting_commit);
+            shard.pending.give_up_commits(&mut cx.clients);
         }
     }
 }

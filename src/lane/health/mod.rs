@@ -269,11 +269,11 @@ fn disks_ahead<P: Platform>(shards: &[Shard], cx: &Context<P>) -> DisksAhead {
     }
     let is_led = |shard: &&Shard| shard.raft.role() == Role::Leader;
     let ahead = |shard: &Shard| {
-        if shard.raft.commit() > shard.durable {
+        if shard.raft.commit() > shard.pending.durable() {
             DisksAhead::Majority
-        } else if shard.raft.progress().any(|(_, written)| written > shard.durable) {
+        } else if shard.raft.progress().any(|(_, written)| written > shard.pending.durable()) {
             DisksAhead::Minority
-        } else if shard.raft.last().index > shard.durable {
+        } else if shard.raft.last().index > shard.pending.durable() {
             DisksAhead::None
         } else {
             DisksAhead::Unknown

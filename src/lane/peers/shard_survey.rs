@@ -185,8 +185,7 @@ impl ShardSurvey {
         let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
         let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
         self.base_write = base.map(|_| cx.log.writer().newest_write());
-        shard.durable = last.get().index;
-        shard.applied = before.index;
+        shard.pending.resume(before.index, last.get().index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
         self.has_guess = true;
         self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
@@ -203,7 +202,10 @@ impl ShardSurvey {
         let later = bases.filter(|(before, ..)| before.index >= lost);
         let Some((before, node, peer)) = later.min_by_key(|(before, ..)| *before) else { return };
         let is_held = shard.raft.term_at(before.index) == Some(before.term) && lost >= cx.log.first(shard.id);
-        if !is_held || before.index > shard.applied.min(shard.durable) || !shard.may_begin(cx, before, peer) {
+        if !is_held
+            || before.index > shard.pending.applied().min(shard.pending.durable())
+            || !shard.may_begin(cx, before, peer)
+        {
             return;
         }
         cx.log.adopt_base(shard.id, before, &peer.base);

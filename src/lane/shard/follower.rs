@@ -78,7 +78,7 @@ impl Shard {
                 cx.observer.malformed_frame(from, &"the state of a stream is malformed");
                 return None;
             };
-            if previous.index > self.applied && !streams.covers(&cx.log, self.id, needed) {
+            if previous.index > self.pending.applied() && !streams.covers(&cx.log, self.id, needed) {
                 let is_beginning = false;
                 return Some(Message::Append {
                     term,

@@ -182,7 +182,7 @@ impl Shard {
             record.appended_bytes += payload.len();
             record.appended_parts += 1;
             if entry.flags & FLAG_MORE == 0 {
-                self.await_acks(cx, record.parts.acks, record.accepted(id));
+                self.pending.await_acks(&mut cx.clients, record.parts.acks, record.accepted(id));
             }
         }
         Ok(Admission::Done)

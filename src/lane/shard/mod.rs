@@ -19,6 +19,7 @@ mod keeping;
 pub(super) mod large_records;
 mod members;
 pub(super) mod noop;
+mod pending;
 pub(super) mod reads;
 pub(super) mod release;
 pub(super) mod report;
@@ -28,14 +29,13 @@ pub(super) mod transfer;
 mod watchers;
 mod writer;
 
-use alloc::collections::VecDeque;
-
 use self::balance::LeaderBalance;
 use self::charter::ShardKeeper;
 use self::charter::releases::ShardReleases;
 use self::large_records::LargeRecord;
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
+use self::pending::PendingCommits;
 use self::reads::Reads;
 use self::report::CommitSamples;
 use self::rest::{Rest, RestState};
@@ -54,7 +54,7 @@ use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, 
 use crate::raft::succession::HandoverReason;
 use crate::raft::{AppendPlan, BlockedWatch, Fitness, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
-    Acks, Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
+    Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
 };
 use crate::wire::client::{BusyReason, GatewayReport, Outcome, ShardStatus, SubmitRequest};
 
@@ -71,14 +71,7 @@ pub(super) struct Shard {
     pub(super) awaited: crate::types::NodeSet,
     /// The end of the warning that the last committed entries may be lost.
     pub(super) possible_loss_until: Time,
-    /// Submits that wait for a quorum, ascending by index.
-    pub(super) awaiting_commit: VecDeque<AcceptedSubmit>,
-    /// Submits that wait for this node's own disk, ascending by index.
-    pub(super) awaiting_durable: VecDeque<AcceptedSubmit>,
-    /// The last entry on this node's disk.
-    pub(super) durable: Index,
-    /// The commit index that submits and reads have seen.
-    pub(super) applied: Index,
+    pub(super) pending: PendingCommits,
     /// A large record that is being appended over several turns.
     pub(super) large_record: Option<LargeRecord>,
     releases: ShardReleases,
@@ -126,10 +119,7 @@ impl Shard {
             is_suspended: false,
             awaited: Default::default(),
             possible_loss_until: Time(0),
-            awaiting_commit: VecDeque::with_capacity(1024),
-            awaiting_durable: VecDeque::new(),
-            durable: last.get().index,
-            applied: before.index,
+            pending: PendingCommits::new(before.index, last.get().index),
             large_record: None,
             releases: ShardReleases::default(),
             reads: Reads::default(),
@@ -176,7 +166,7 @@ impl Shard {
             cx.log.draw_allowance(self.id, submit.payload.len());
         }
         match accepted {
-            Ok(id) => self.await_acks(cx, acks, AcceptedSubmit { id, client, request, timestamp }),
+            Ok(id) => self.pending.await_acks(&mut cx.clients, acks, AcceptedSubmit { id, client, request, timestamp }),
             Err(outcome) => {
                 self.note_rejected(cx, Stamp::new(epoch, timestamp), &outcome);
                 cx.clients.reject_submit(client, self.id, request, outcome);
@@ -261,18 +251,6 @@ impl Shard {
         Ok(id)
     }
 
-    /// Answers an appended submit as soon as it is as durable as the client asked for.
-    pub(super) fn await_acks<P: Platform>(&mut self, cx: &mut Context<P>, acks: Acks, submit: AcceptedSubmit) {
-        match acks {
-            Acks::Quorum => self.awaiting_commit.push_back(submit),
-            Acks::Leader => self.awaiting_durable.push_back(submit),
-            Acks::None => return cx.clients.answer(submit.client, submit.request, submit.committed()),
-        }
-        if let Some(client) = cx.clients.slot(submit.client) {
-            client.pending_submits += 1;
-        }
-    }
-
     /// Sends new entries to the followers that have room for them.
     pub(super) fn replicate<P: Platform>(&mut self, cx: &mut Context<P>) {
         if self.rest.state != RestState::Awake && !self.raft.has_uncommitted() {
@@ -307,8 +285,8 @@ impl Shard {
 
     /// This node's disk has written the log up to `last`. It counts for the quorum like a follower's acknowledgement.
     pub(super) fn on_durable<P: Platform>(&mut self, cx: &mut Context<P>, last: Durable<EntryId>) {
-        self.durable = last.get().index;
-        debug_assert!(self.durable <= cx.log.last(self.id).index, "shard {}: a missing entry is durable", self.id);
+        self.pending.on_durable(last.get().index);
+        debug_assert!(last.get().index <= cx.log.last(self.id).index, "shard {}: a missing entry is durable", self.id);
         self.step(cx, Input::DurableLog(last), &[]);
     }
 
@@ -373,7 +351,7 @@ impl Shard {
         let content = cx.log.writer().check_base(base, self.id, before).expect("the base was checked on arrival");
         cx.log.restart_after(self.id, before, content);
         self.update_members(cx);
-        self.durable = self.durable.min(self.applied);
+        self.pending.on_truncated(self.id, self.pending.applied());
         self.restore_stream(cx);
     }
 
@@ -404,9 +382,8 @@ impl Shard {
     pub(super) fn append_replicated<P: Platform>(&mut self, cx: &mut Context<P>, plan: &AppendPlan, records: &[u8]) {
         if let Some(last) = plan.truncate_after {
             // The append may commit the replacements, so the protocol's new commit index says nothing here.
-            assert!(last >= self.applied, "shard {}: truncating entries that were reported as committed", self.id);
+            self.pending.on_truncated(self.id, last);
             cx.log.truncate_after(self.id, last);
-            self.durable = self.durable.min(last);
         }
         if plan.append > 0 {
             let skipped = record::prefix_bytes(records, plan.skip);
@@ -434,19 +411,17 @@ impl Shard {
             self.transfer_attempts = TransferAttempts::of_new_leader(cx.now, &cx.options);
             self.balance.on_elected(cx.now, self.raft.election_requested_by());
             // The waiting submits are from an earlier term, whose indexes may be reused.
-            cx.clients.answer_unknown(&mut self.awaiting_commit);
-        } else if !self.awaiting_commit.is_empty() {
+            self.pending.give_up_commits(&mut cx.clients);
+        } else if self.pending.awaits_commit() {
             cx.timers.unknown_deadline = cx.timers.unknown_deadline.min(cx.now.plus(2 * cx.options.election_timeout));
         }
-        cx.clients.answer_unknown(&mut self.awaiting_durable);
+        self.pending.give_up_writes(&mut cx.clients);
     }
 
     /// Answers the submits that have become durable or have committed. Returns how many.
     pub(super) fn apply<P: Platform>(&mut self, cx: &mut Context<P>) -> usize {
         let commit = self.raft.commit();
-        assert!(commit >= self.applied, "shard {}: commit went back to {commit}", self.id);
-        if commit > self.applied {
-            self.applied = commit;
+        if self.pending.on_commit(self.id, commit) {
             // A new leader takes records after the first commit.
             self.report_leadership(cx);
             self.announce_leadership(cx);
@@ -458,26 +433,15 @@ impl Shard {
             self.follow_writer(cx);
         }
         let mut answered = 0;
-        while let Some(submit) = self.awaiting_commit.pop_front_if(|submit| submit.id.index <= commit) {
-            cx.clients.complete_submit(&submit, self.commit_outcome(&submit));
+        while let Some((submit, outcome)) = self.pending.pop_committed(&self.raft) {
+            cx.clients.complete_submit(&submit, outcome);
             answered += 1;
         }
-        let durable = self.durable;
-        while let Some(submit) = self.awaiting_durable.pop_front_if(|submit| submit.id.index <= durable) {
+        while let Some(submit) = self.pending.pop_durable() {
             cx.clients.complete_submit(&submit, submit.committed());
             answered += 1;
         }
         answered
-    }
-
-    /// The outcome of a submit whose index has committed: its own entry, or one that superseded it. A superseded submit
-    /// never commits, because committed entries are final. Nothing is known if the log now begins after it.
-    fn commit_outcome(&self, submit: &AcceptedSubmit) -> Outcome {
-        match self.raft.term_at(submit.id.index) {
-            Some(term) if term == submit.id.term => submit.committed(),
-            Some(_) => Outcome::NotLeader { leader: self.raft.leader() },
-            None => Outcome::Unknown,
-        }
     }
 
     /// Whether no other node can lead the shard.
@@ -486,7 +450,7 @@ impl Shard {
     }
 
     pub(super) fn pending_submits(&self) -> usize {
-        self.awaiting_commit.len() + self.awaiting_durable.len() + self.writer.refusals.len()
+        self.pending.len() + self.writer.refusals.len()
     }
 
     pub(super) fn status<P: Platform>(&self, cx: &Context<P>) -> ShardStatus {
@@ -497,7 +461,7 @@ impl Shard {
             leader: self.raft.leader(),
             last: self.raft.last(),
             commit: self.raft.commit(),
-            durable: self.durable,
+            durable: self.pending.durable(),
             elections: self.elections,
             log_used_permille: cx.log_used_permille(self.id, self.is_left_to_engine(cx)),
         }

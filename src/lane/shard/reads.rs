@@ -186,7 +186,7 @@ impl Shard {
 
     /// Accepts a read. It is answered at the end of this turn or of a later one.
     pub(crate) fn read<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) {
-        let is_early = read.wait && read.from > self.applied;
+        let is_early = read.wait && read.from > self.pending.applied();
         let reads = if is_early { &mut self.reads.awaiting_commit } else { &mut self.reads.ready };
         if reads.len() >= READS_WAITING_MAX && !evict_read(reads, &mut cx.clients, read.client) {
             return cx.clients.answer(read.client, read.request, Outcome::Busy(BusyReason::Reads));
@@ -205,7 +205,7 @@ impl Shard {
         transport: &mut P::ClientTransport,
     ) -> usize {
         let Reads { ready, awaiting_commit, .. } = &mut self.reads;
-        ready.extend(awaiting_commit.extract_if(.., |read| read.from <= self.applied));
+        ready.extend(awaiting_commit.extract_if(.., |read| read.from <= self.pending.applied()));
         let mut served = [None; READS_PER_TURN];
         let (mut count, mut next) = (0, 0);
         while next < self.reads.ready.len() && count < READS_PER_TURN {
@@ -235,7 +235,7 @@ impl Shard {
     fn answer_dropped<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) -> bool {
         let first = &mut self.reads.whole_from;
         *first = cx.log.first(self.id).max(*first);
-        let is_found = cx.log.fetcher().raise_to_record_start(self.id, first, self.applied);
+        let is_found = cx.log.fetcher().raise_to_record_start(self.id, first, self.pending.applied());
         if is_found {
             cx.clients.answer(read.client, read.request, Outcome::Compacted { first: *first });
         }
@@ -299,7 +299,7 @@ fn serve_read<P: Platform>(
     transport: &mut P::ClientTransport,
 ) -> bool {
     let LogRead { client, request, from, bytes_max, wait, content } = read;
-    let (shard, commit) = (source.id, source.applied);
+    let (shard, commit) = (source.id, source.pending.applied());
     let first = cx.log.first(shard);
     let whole = Reply::Records { request, next: first, commit, records: &[] };
     match content {
@@ -388,7 +388,8 @@ fn send_registry<P: Platform>(
     let mut body = Vec::new();
     streams.registry.encode(&mut body);
     body.resize(body.len().next_multiple_of(RECORD_ALIGN_BYTES), 0);
-    let reply = Reply::Records { request, next: source.stream.scanned.next(), commit: source.applied, records: &[] };
+    let reply =
+        Reply::Records { request, next: source.stream.scanned.next(), commit: source.pending.applied(), records: &[] };
     send_whole(&cx.clients, client, &reply, &body, transport)
 }
 

@@ -75,18 +75,22 @@ impl Shard {
         if cx.log.writer().room_for_release().is_err() {
             return Some(Outcome::Busy(BusyReason::Room));
         }
-        if through > self.applied {
+        if through > self.pending.applied() {
             return Some(Outcome::Busy(BusyReason::Earlier));
         }
         self.note_released(cx, through);
-        if self.releases.is_appended(&release) && self.applied == self.raft.last().index {
+        if self.releases.is_appended(&release) && self.pending.applied() == self.raft.last().index {
             return Some(Outcome::Accepted);
         }
         let id = self.raft.propose().expect("this node leads and transfers nothing");
         cx.log.append(NewEntry { serial: through.0, ..empty_entry(self.id, id, RecordKind::Release) }, &[]);
         self.releases.note_appended(&release);
         cx.active.insert(self.position);
-        self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) });
+        self.pending.await_acks(
+            &mut cx.clients,
+            Acks::Quorum,
+            AcceptedSubmit { id, client, request, timestamp: Timestamp(0) },
+        );
         None
     }
 
@@ -96,7 +100,7 @@ impl Shard {
             // An engine's entries are dropped only once a checkpoint covers them.
             Some(_) => self.stream.reported.min(self.keeper.in_force().foreign_through()),
             None if cx.log.has_writers() => self.writer.covered(),
-            None => self.applied,
+            None => self.pending.applied(),
         };
         cx.log.set_released(self.id, through.min(finished));
     }

@@ -66,7 +66,7 @@ impl Shard {
     /// leader.
     fn is_behind(&self) -> bool {
         let is_following = self.raft.role() == Role::Follower && self.raft.leader().is_some();
-        is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.durable < older)
+        is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.pending.durable() < older)
     }
 
     /// Returns whether the shard may have committed entries that this node lacks.

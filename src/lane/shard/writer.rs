@@ -157,18 +157,18 @@ impl Shard {
     /// Follows the commit index, and tells the log how far it has. Continues after a read of the log.
     #[inline]
     pub(super) fn follow_writer<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if self.writer.covered() < self.applied {
-            let found = self.writer.committed.advance(&mut cx.log, self.id, self.applied);
+        if self.writer.covered() < self.pending.applied() {
+            let found = self.writer.committed.advance(&mut cx.log, self.id, self.pending.applied());
             self.writer.unread = found.err().map(|UnreadEntry(index)| index);
             match self.writer.unread {
-                None => cx.log.set_committed(self.id, self.applied),
+                None => cx.log.set_committed(self.id, self.pending.applied()),
                 Some(_) => cx.searching.insert(self.position),
             }
         }
         if cx.log.has_writers() && self.raft.role() == Role::Leader && self.find_state_at_end(cx).is_err() {
             cx.searching.insert(self.position);
         }
-        let commit = self.applied;
+        let commit = self.pending.applied();
         while let Some((submit, last)) = self.writer.refusals.pop_front_if(|(submit, _)| submit.id.index <= commit) {
             cx.clients.complete_submit(&submit, Outcome::Behind { last });
         }
@@ -233,7 +233,9 @@ impl Shard {
         match obstacle {
             WriterObstacle::Searching => return Admission::Deferred,
             WriterObstacle::Rejected(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
-            WriterObstacle::Mismatch(last) if self.applied == self.raft.last().index || cx.streams.is_some() => {
+            WriterObstacle::Mismatch(last)
+                if self.pending.applied() == self.raft.last().index || cx.streams.is_some() =>
+            {
                 cx.clients.answer(client, request, Outcome::Behind { last });
             }
             WriterObstacle::Mismatch(last) => {
@@ -268,7 +270,11 @@ impl Shard {
         match appended {
             Ok(id) => {
                 cx.log.draw_allowance(self.id, 0);
-                self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: last.timestamp });
+                self.pending.await_acks(
+                    &mut cx.clients,
+                    Acks::Quorum,
+                    AcceptedSubmit { id, client, request, timestamp: last.timestamp },
+                );
             }
             Err(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
         }

@@ -40,18 +40,14 @@ fn one_client_leaves_room_for_submits_of_others() {
     let mut bench = Bench::new();
     bench.disk().eager = false;
     let client = bench.lane.context.clients.find(ALICE).unwrap();
-    let pending = AcceptedSubmit {
-        id: EntryId { term: Term(1), index: Index(1 << 40) },
-        client,
-        request: 0,
-        timestamp: Timestamp(0),
-    };
-    bench.lane.shards[0].awaiting_commit.resize(SUBMITS_PENDING_MAX / 2, pending);
+    let pending =
+        AcceptedSubmit { id: EntryId { term: Term(1), index: Index(2) }, client, request: 0, timestamp: Timestamp(0) };
+    bench.lane.shards[0].pending.awaiting_commit().resize(SUBMITS_PENDING_MAX / 2, pending);
     bench.lane.context.clients.slot(client).unwrap().pending_submits = SUBMITS_PENDING_MAX / 2;
     bench.send(ALICE, &[Request::Submit(submit(1, b"too many"))]);
     bench.send(BOB, &[Request::Submit(submit(2, b"the first"))]);
     assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::Busy(BusyReason::Submits))]);
-    assert_eq!(bench.lane.shards[0].awaiting_commit.back().unwrap().request, 2);
+    assert_eq!(bench.lane.shards[0].pending.awaiting_commit().back().unwrap().request, 2);
 }
 
 #[test]

@@ -435,9 +435,9 @@ fn submits_beyond_the_bound_are_busy() {
     let mut bench = Bench::new();
     bench.disk().eager = false;
     let client = bench.lane.context.clients.find(BOB).unwrap();
-    let id = EntryId { term: Term(1), index: Index(1 << 40) };
+    let id = EntryId { term: Term(1), index: Index(2) };
     let pending = AcceptedSubmit { id, client, request: 0, timestamp: Timestamp(0) };
-    bench.lane.shards[0].awaiting_commit.resize(SUBMITS_PENDING_MAX - 1, pending);
+    bench.lane.shards[0].pending.awaiting_commit().resize(SUBMITS_PENDING_MAX - 1, pending);
     bench.send(ALICE, &[Request::Submit(submit(1, b"the last")), Request::Submit(submit(2, b"too many"))]);
     assert_eq!(bench.run_and_receive(ALICE), [(2, Outcome::Busy(BusyReason::Submits))]);
 }

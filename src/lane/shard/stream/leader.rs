@@ -280,7 +280,11 @@ impl Shard {
                 if matches!(control, ControlRecord::Advance(_)) && timestamp.0 == CLAIM_TIMESTAMP {
                     self.note_claim(cx);
                 }
-                self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp });
+                self.pending.await_acks(
+                    &mut cx.clients,
+                    Acks::Quorum,
+                    AcceptedSubmit { id, client, request, timestamp },
+                );
             }
             None => cx.clients.answer(client, request, NOT_YET),
         }
@@ -296,9 +300,11 @@ impl Shard {
     ) {
         let control = self.control_for(cx, StreamRequest::Register(REGISTRY_SHARD));
         match control.and_then(|control| self.append_declaring(cx, control, Some(streams)).ok_or(NOT_YET)) {
-            Ok(id) => {
-                self.await_acks(cx, Acks::Quorum, AcceptedSubmit { id, client, request, timestamp: Timestamp(0) })
-            }
+            Ok(id) => self.pending.await_acks(
+                &mut cx.clients,
+                Acks::Quorum,
+                AcceptedSubmit { id, client, request, timestamp: Timestamp(0) },
+            ),
             Err(outcome) => cx.clients.answer(client, request, outcome),
         }
     }
