@@ -163,7 +163,7 @@ fn remove_client<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, client:
         shard.reads.remove_client(gone);
         shard.watchers.remove_client(gone);
         // The client may look the record up over another connection, and submit it again if it is not there.
-        if shard.large_record.as_ref().is_some_and(|record| Some(record.parts.client) == gone) {
+        if shard.large_record.as_ref().is_some_and(|record| Some(record.parts().client) == gone) {
             shard.abandon_large_record(cx, None);
         }
     }

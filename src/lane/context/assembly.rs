@@ -14,10 +14,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Admission;
-use super::clients::ClientRef;
+use super::clients::{AcceptedSubmit, ClientRef};
 use crate::limits::{ASSEMBLY_BYTES_MAX, RECORD_BYTES_MAX, RECORD_PARTS_MAX};
+use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, record};
-use crate::types::{Acks, Stamp, Time};
+use crate::types::{Acks, EntryId, Stamp, Time};
 use crate::wire::client::SubmitRequest;
 
 /// The silence after which other clients no longer wait for a client.
@@ -171,5 +172,47 @@ impl RecordParts {
         self.layout.push((submit.payload.len(), submit.payload_crc));
         self.remaining_bytes -= submit.payload.len();
         record::payload_crc(&self.bytes[begin..]) == submit.payload_crc
+    }
+}
+
+/// A complete record whose parts are being appended.
+pub(crate) struct LargeRecord {
+    parts: RecordParts,
+    appended_parts: usize,
+    appended_bytes: usize,
+}
+
+impl LargeRecord {
+    pub(crate) fn new(parts: RecordParts) -> LargeRecord {
+        assert_eq!(parts.remaining_bytes, 0, "only a complete record is appended");
+        LargeRecord { parts, appended_parts: 0, appended_bytes: 0 }
+    }
+
+    pub(crate) fn parts(&self) -> &RecordParts {
+        &self.parts
+    }
+
+    pub(crate) fn appended_parts(&self) -> usize {
+        self.appended_parts
+    }
+
+    /// Notes that the log has the next part.
+    pub(crate) fn advance(&mut self) {
+        self.appended_bytes += self.parts.layout[self.appended_parts].0;
+        self.appended_parts += 1;
+    }
+
+    pub(crate) fn next_part(&self) -> Option<(NewEntry, &[u8])> {
+        let &(len_bytes, payload_crc) = self.parts.layout.get(self.appended_parts)?;
+        let has_more = self.appended_parts + 1 < self.parts.layout.len();
+        let flags = if has_more { FLAG_MORE } else { 0 } | if self.appended_parts > 0 { FLAG_CONTINUES } else { 0 };
+        let payload = &self.parts.bytes[self.appended_bytes..self.appended_bytes + len_bytes];
+        let flags = flags | self.parts.entry.flags & FLAG_BUNDLE;
+        Some((NewEntry { flags, payload_crc, ..self.parts.entry }, payload))
+    }
+
+    pub(crate) fn accepted(&self, id: EntryId) -> AcceptedSubmit {
+        let RecordParts { client, request, entry, .. } = self.parts;
+        AcceptedSubmit { id, client, request, timestamp: entry.timestamp }
     }
 }

@@ -220,7 +220,7 @@ impl ShardSurvey {
     /// Lets the search for the shard's writer pass over an entry that every node lacks. The log could otherwise drop
     /// nothing of the shard, and no leader would accept a record.
     fn give_up_last_record<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
-        let Some(lost) = shard.writer.missing_entry(&cx.log, shard.id) else { return };
+        let Some(lost) = shard.writer.missing_entry(&cx.log) else { return };
         let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
         if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
             shard.writer.give_up(lost);
@@ -343,7 +343,7 @@ impl Shard {
     pub(super) fn sketch<P: Platform>(&self, cx: &Context<P>) -> LogSketch {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
-        sketch.lacks_last_record = self.writer.lacks_entry(&cx.log, self.id);
+        sketch.lacks_last_record = self.writer.lacks_entry(&cx.log);
         if self.is_suspended && cx.log.shard(self.id).is_in_doubt() && !cx.log.is_journaled(self.id) {
             sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
         }

@@ -4,24 +4,17 @@
 use super::{Shard, entry_of, position_of};
 use crate::io::ClientTransport as _;
 use crate::lane::Platform;
-use crate::lane::context::assembly::{LogTurn, RecordParts};
-use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
+use crate::lane::context::assembly::{LargeRecord, LogTurn, RecordParts};
+use crate::lane::context::clients::ClientRef;
 use crate::lane::context::{Admission, Context};
 use crate::limits::{BATCH_BYTES_MAX, PART_TIMEOUT};
-use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE};
-use crate::log::{NewEntry, NoRoom, RecordClass};
-use crate::types::{EntryId, NodeId};
+use crate::log::record::FLAG_MORE;
+use crate::log::{NoRoom, RecordClass};
+use crate::types::NodeId;
 use crate::wire::client::{BusyReason, Outcome, SubmitRequest};
 
 /// The memory for incomplete records is used up.
 const NO_MEMORY: Outcome = Outcome::Busy(BusyReason::LargeRecords);
-
-/// A complete record whose parts are being appended.
-pub(crate) struct LargeRecord {
-    pub(crate) parts: RecordParts,
-    pub(super) appended_parts: usize,
-    appended_bytes: usize,
-}
 
 /// Processes a submit that is part of a large record, or that follows an unfinished one.
 pub(crate) fn submit_part<P: Platform>(
@@ -133,16 +126,16 @@ impl Shard {
             client.pending_submits += 1;
         }
         cx.large_records.turn = LogTurn::Taken { position: self.position, len_bytes: parts.bytes.len() };
-        self.large_record = Some(LargeRecord { parts, appended_parts: 0, appended_bytes: 0 });
+        self.large_record = Some(LargeRecord::new(parts));
         self.append_parts(cx);
     }
 
     /// Appends the next parts of the shard's large record. Returns how many.
     fn append_parts<P: Platform>(&mut self, cx: &mut Context<P>) -> usize {
         let mut record = self.large_record.take().expect("the shard that has the turn has a large record");
-        let before = record.appended_parts;
+        let before = record.appended_parts();
         let result = self.append_batch(cx, &mut record);
-        let appended = record.appended_parts - before;
+        let appended = record.appended_parts() - before;
         match result {
             Ok(Admission::Deferred) => self.large_record = Some(record),
             Ok(Admission::Done) => end_turn(cx, &record),
@@ -157,32 +150,35 @@ impl Shard {
         cx: &mut Context<P>,
         record: &mut LargeRecord,
     ) -> Result<Admission, Outcome> {
-        if record.appended_parts == 0
+        let RecordParts { client, request, acks, entry: shared, .. } = *record.parts();
+        let stamp = record.parts().stamp();
+        let len_bytes = record.parts().bytes.len();
+        if record.appended_parts() == 0
             && self.raft.can_propose().is_ok()
-            && let Err(obstacle) = self.check_writer(cx, record.parts.entry.session, record.parts.stamp())
+            && let Err(obstacle) = self.writer.check(&mut cx.log, &self.raft, shared.session, stamp)
         {
-            return Ok(self.on_obstacle(cx, record.parts.client, record.parts.request, obstacle));
+            return Ok(self.on_obstacle(cx, client, request, stamp, obstacle));
         }
-        let batch_end = record.appended_bytes + BATCH_BYTES_MAX;
+        let mut batch_bytes = 0;
         while let Some((entry, payload)) = record.next_part() {
             // The parts of an unfinished record would keep the log full, or would overwrite each other.
-            let needs_all = record.appended_parts == 0;
-            let room = if needs_all { cx.log.make_room_for_all(self.id, record.parts.bytes.len()) } else { Ok(()) };
+            let needs_all = record.appended_parts() == 0;
+            let room = if needs_all { cx.log.make_room_for_all(self.id, len_bytes) } else { Ok(()) };
             // A machine that outgrows its share with this record still gets all of it.
             let shard = Some(self.id).filter(|_| !self.keeper.is_for_machine());
             match room.and_then(|()| cx.log.room_for_class(shard, RecordClass::Record, payload.len())) {
-                Ok(()) if record.appended_bytes < batch_end => {}
+                Ok(()) if batch_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),
                 Err(NoRoom::Full) => {
-                    cx.note_starved(record.parts.stamp());
-                    return Err(self.reject_log_full(cx, record.parts.bytes.len()));
+                    cx.note_starved(stamp);
+                    return Err(self.reject_log_full(cx, len_bytes));
                 }
             }
             let id = self.append(cx, entry, payload.into())?;
-            record.appended_bytes += payload.len();
-            record.appended_parts += 1;
+            batch_bytes += payload.len();
+            record.advance();
             if entry.flags & FLAG_MORE == 0 {
-                self.pending.await_acks(&mut cx.clients, record.parts.acks, record.accepted(id));
+                self.pending.await_acks(&mut cx.clients, acks, record.accepted(id));
             }
         }
         Ok(Admission::Done)
@@ -196,37 +192,21 @@ impl Shard {
     }
 
     fn reject_large_record<P: Platform>(&mut self, cx: &mut Context<P>, record: &LargeRecord, outcome: Outcome) {
-        let stamp = record.parts.stamp();
-        if record.appended_parts > 0 {
+        let stamp = record.parts().stamp();
+        if record.appended_parts() > 0 {
             self.note_partly_appended(cx, stamp, &outcome);
         } else {
             self.note_rejected(cx, stamp, &outcome);
         }
         end_turn(cx, record);
-        cx.clients.reject_submit(record.parts.client, self.id, record.parts.request, outcome);
+        cx.clients.reject_submit(record.parts().client, self.id, record.parts().request, outcome);
     }
 }
 
 /// Frees the turn and the client's place of a record that is completely appended or rejected.
 fn end_turn<P: Platform>(cx: &mut Context<P>, record: &LargeRecord) {
     cx.large_records.turn = LogTurn::Ended;
-    if let Some(client) = cx.clients.slot(record.parts.client) {
+    if let Some(client) = cx.clients.slot(record.parts().client) {
         client.pending_submits -= 1;
-    }
-}
-
-impl LargeRecord {
-    fn next_part(&self) -> Option<(NewEntry, &[u8])> {
-        let &(len_bytes, payload_crc) = self.parts.layout.get(self.appended_parts)?;
-        let has_more = self.appended_parts + 1 < self.parts.layout.len();
-        let flags = if has_more { FLAG_MORE } else { 0 } | if self.appended_parts > 0 { FLAG_CONTINUES } else { 0 };
-        let payload = &self.parts.bytes[self.appended_bytes..self.appended_bytes + len_bytes];
-        let flags = flags | self.parts.entry.flags & FLAG_BUNDLE;
-        Some((NewEntry { flags, payload_crc, ..self.parts.entry }, payload))
-    }
-
-    fn accepted(&self, id: EntryId) -> AcceptedSubmit {
-        let RecordParts { client, request, entry, .. } = self.parts;
-        AcceptedSubmit { id, client, request, timestamp: entry.timestamp }
     }
 }

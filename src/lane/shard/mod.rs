@@ -19,6 +19,7 @@ mod keeping;
 pub(super) mod large_records;
 mod members;
 pub(super) mod noop;
+mod numbered;
 mod pending;
 pub(super) mod reads;
 pub(super) mod release;
@@ -32,7 +33,6 @@ mod writer;
 use self::balance::LeaderBalance;
 use self::charter::ShardKeeper;
 use self::charter::releases::ShardReleases;
-use self::large_records::LargeRecord;
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::pending::PendingCommits;
@@ -43,6 +43,7 @@ use self::stream::ShardStream;
 use self::transfer::TransferAttempts;
 use self::watchers::Watchers;
 use self::writer::ShardWriter;
+use super::context::assembly::LargeRecord;
 use super::context::clients::{AcceptedSubmit, ClientRef, has_share};
 use super::context::outbox::{AppendSpan, Gate, Pass, ShardEntries};
 use super::context::{Admission, Context};
@@ -125,7 +126,7 @@ impl Shard {
             reads: Reads::default(),
             watchers: Watchers::default(),
             stream: ShardStream::default(),
-            writer: ShardWriter::default(),
+            writer: ShardWriter::new(shard),
             keeper: ShardKeeper::default(),
             transfer_attempts: TransferAttempts::default(),
             blocked: BlockedWatch::default(),
@@ -147,9 +148,9 @@ impl Shard {
         let rejection = self.submit_rejection(cx, client, submit.term);
         let &SubmitRequest { request, timestamp, epoch, acks, session, .. } = submit;
         if rejection.is_none()
-            && let Err(obstacle) = self.check_writer(cx, session, Stamp::new(epoch, timestamp))
+            && let Err(obstacle) = self.writer.check(&mut cx.log, &self.raft, session, Stamp::new(epoch, timestamp))
         {
-            return self.on_obstacle(cx, client, request, obstacle);
+            return self.on_obstacle(cx, client, request, Stamp::new(epoch, timestamp), obstacle);
         }
         let accepted = match rejection.or_else(|| self.class_rejection(cx, class, submit)) {
             Some(rejection) => Err(rejection),
@@ -406,7 +407,9 @@ impl Shard {
             self.elections = self.elections.saturating_add(1);
         }
         self.abandon_large_record(cx, change.leader);
-        self.end_writer_term(cx, change.leader);
+        for submit in self.writer.end_term() {
+            cx.clients.complete_submit(&submit, Outcome::NotLeader { leader: change.leader });
+        }
         if change.role == Role::Leader {
             self.transfer_attempts = TransferAttempts::of_new_leader(cx.now, &cx.options);
             self.balance.on_elected(cx.now, self.raft.election_requested_by());
@@ -430,7 +433,12 @@ impl Shard {
         }
         // Entries of streams must be scanned before they are dropped.
         if cx.streams.is_none() {
-            self.follow_writer(cx);
+            if self.writer.follow(&mut cx.log, &self.raft, commit) {
+                cx.searching.insert(self.position);
+            }
+            while let Some((submit, last)) = self.writer.pop_refusal(commit) {
+                cx.clients.complete_submit(&submit, Outcome::Behind { last });
+            }
         }
         let mut answered = 0;
         while let Some((submit, outcome)) = self.pending.pop_committed(&self.raft) {
@@ -450,7 +458,7 @@ impl Shard {
     }
 
     pub(super) fn pending_submits(&self) -> usize {
-        self.pending.len() + self.writer.refusals.len()
+        self.pending.len() + self.writer.held_refusals()
     }
 
     pub(super) fn status<P: Platform>(&self, cx: &Context<P>) -> ShardStatus {

@@ -41,7 +41,7 @@ impl Shard {
         if !self.releases.has_place(cx.clients.pending_requests(client)) {
             return cx.clients.answer(client, request, Outcome::Busy(BusyReason::Earlier));
         }
-        let unfinished_parts = self.large_record.as_ref().map_or(0, |record| record.appended_parts as u64);
+        let unfinished_parts = self.large_record.as_ref().map_or(0, |record| record.appended_parts() as u64);
         let through = through.min(Index(last.0 - unfinished_parts));
         let term = self.raft.term();
         self.continue_release(cx, ReleaseRequest { client, request, term, through, is_rounded: false });

@@ -12,21 +12,19 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::Shard;
 use crate::io::Disk;
-use crate::lane::Platform;
-use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
-use crate::lane::context::{Admission, Context};
-use crate::limits::{ENTRY_BYTES_MAX, EPOCH_MAX};
+use crate::lane::context::clients::AcceptedSubmit;
+use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::record::{FLAG_MORE, RecordKind, WRITER_SESSION, WriterState, payload_crc};
-use crate::log::{Log, NewEntry, NoRoom, OVERDUE_TICKS, RecordClass};
-use crate::raft::{Role, Span};
-use crate::types::{Acks, EntryId, Epoch, Index, NodeId, ShardId, Stamp, Term, Timestamp};
+use crate::log::{Log, NewEntry, OVERDUE_TICKS};
+use crate::raft::{Raft, Role, Span};
+use crate::types::{EntryId, Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::{BusyReason, Outcome};
 
 /// The knowledge of a node about a shard's writer.
 #[derive(Default)]
 pub(crate) struct ShardWriter {
+    shard: ShardId,
     /// The search in the committed entries.
     committed: StateSearch,
     /// A leader's search in its whole log, until that gives `at_end`.
@@ -34,7 +32,7 @@ pub(crate) struct ShardWriter {
     /// The state after a leader's last entry.
     at_end: Option<WriterState>,
     /// Refusals that wait for the commit of an entry, ascending, each with the state there.
-    pub(super) refusals: VecDeque<(AcceptedSubmit, Stamp)>,
+    refusals: VecDeque<(AcceptedSubmit, Stamp)>,
     /// The entry for which the search in the committed entries waits.
     unread: Option<Index>,
 }
@@ -114,14 +112,18 @@ fn is_hopeless<D: Disk>(log: &Log<D>, shard: ShardId, index: Index) -> bool {
 }
 
 impl ShardWriter {
+    pub(super) fn new(shard: ShardId) -> ShardWriter {
+        ShardWriter { shard, ..ShardWriter::default() }
+    }
+
     /// Returns the entry that hides the state, if no peer has sent its copy in time.
-    pub(crate) fn missing_entry<D: Disk>(&self, log: &Log<D>, shard: ShardId) -> Option<Index> {
-        self.unread.filter(|index| is_hopeless(log, shard, *index))
+    pub(crate) fn missing_entry<D: Disk>(&self, log: &Log<D>) -> Option<Index> {
+        self.unread.filter(|index| is_hopeless(log, self.shard, *index))
     }
 
     /// Returns whether this node cannot read the last data entry, or has passed over it.
-    pub(crate) fn lacks_entry<D: Disk>(&self, log: &Log<D>, shard: ShardId) -> bool {
-        self.unread.into_iter().chain([self.committed.lost]).any(|index| is_hopeless(log, shard, index))
+    pub(crate) fn lacks_entry<D: Disk>(&self, log: &Log<D>) -> bool {
+        self.unread.into_iter().chain([self.committed.lost]).any(|index| is_hopeless(log, self.shard, index))
     }
 
     /// Takes the state from the entries before one of which no node has a copy.
@@ -151,49 +153,31 @@ impl ShardWriter {
     pub(super) fn note_appended(&mut self, entry: &NewEntry) {
         self.at_end = Some(WriterState::after(entry.session, entry.flags, Stamp::new(entry.epoch, entry.timestamp)));
     }
-}
 
-impl Shard {
-    /// Follows the commit index, and tells the log how far it has. Continues after a read of the log.
+    /// Follows the commit index, and tells the log how far it has. Returns whether a search waits for a read.
     #[inline]
-    pub(super) fn follow_writer<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if self.writer.covered() < self.pending.applied() {
-            let found = self.writer.committed.advance(&mut cx.log, self.id, self.pending.applied());
-            self.writer.unread = found.err().map(|UnreadEntry(index)| index);
-            match self.writer.unread {
-                None => cx.log.set_committed(self.id, self.pending.applied()),
-                Some(_) => cx.searching.insert(self.position),
+    pub(super) fn follow<D: Disk>(&mut self, log: &mut Log<D>, raft: &Raft, applied: Index) -> bool {
+        let mut is_searching = false;
+        if self.covered() < applied {
+            self.unread = self.committed.advance(log, self.shard, applied).err().map(|UnreadEntry(index)| index);
+            match self.unread {
+                None => log.set_committed(self.shard, applied),
+                Some(_) => is_searching = true,
             }
         }
-        if cx.log.has_writers() && self.raft.role() == Role::Leader && self.find_state_at_end(cx).is_err() {
-            cx.searching.insert(self.position);
-        }
-        let commit = self.pending.applied();
-        while let Some((submit, last)) = self.writer.refusals.pop_front_if(|(submit, _)| submit.id.index <= commit) {
-            cx.clients.complete_submit(&submit, Outcome::Behind { last });
-        }
-    }
-
-    /// Forgets the state that this node had as a leader.
-    pub(super) fn end_writer_term<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
-        self.writer.uncommitted = None;
-        self.writer.at_end = None;
-        for (submit, _) in self.writer.refusals.drain(..) {
-            cx.clients.complete_submit(&submit, Outcome::NotLeader { leader });
-        }
+        is_searching | (log.has_writers() && raft.role() == Role::Leader && self.find_state_at_end(log, raft).is_err())
     }
 
     /// Returns the state after this leader's last entry.
     #[inline]
-    fn find_state_at_end<P: Platform>(&mut self, cx: &mut Context<P>) -> Result<WriterState, WriterObstacle> {
-        let ShardWriter { committed, uncommitted, at_end, .. } = &mut self.writer;
-        if let Some(state) = *at_end {
+    fn find_state_at_end<D: Disk>(&mut self, log: &mut Log<D>, raft: &Raft) -> Result<WriterState, WriterObstacle> {
+        if let Some(state) = self.at_end {
             return Ok(state);
         }
-        let search = uncommitted.get_or_insert_with(|| committed.clone());
-        match search.advance(&mut cx.log, self.id, self.raft.last().index) {
-            Ok(()) => Ok(*at_end.insert(search.state)),
-            Err(UnreadEntry(index)) if cx.log.entries().is_unreadable(self.id, index) => {
+        let search = self.uncommitted.get_or_insert_with(|| self.committed.clone());
+        match search.advance(log, self.shard, raft.last().index) {
+            Ok(()) => Ok(*self.at_end.insert(search.state)),
+            Err(UnreadEntry(index)) if log.entries().is_unreadable(self.shard, index) => {
                 Err(WriterObstacle::Rejected(Outcome::Busy(BusyReason::Damaged)))
             }
             Err(_) => Err(WriterObstacle::Searching),
@@ -202,17 +186,14 @@ impl Shard {
 
     /// Checks that a record with this session and stamp may be this leader's next record.
     #[inline]
-    pub(super) fn check_writer<P: Platform>(
+    pub(super) fn check<D: Disk>(
         &mut self,
-        cx: &mut Context<P>,
+        log: &mut Log<D>,
+        raft: &Raft,
         session: u64,
         stamp: Stamp,
     ) -> Result<(), WriterObstacle> {
-        let state = self.find_state_at_end(cx);
-        if let Err(WriterObstacle::Rejected(outcome)) = &state {
-            self.note_rejected(cx, stamp, outcome);
-        }
-        match (state?, session == WRITER_SESSION) {
+        match (self.find_state_at_end(log, raft)?, session == WRITER_SESSION) {
             (WriterState::Plain, false) => Ok(()),
             (WriterState::Plain, true) => Err(WriterObstacle::Mismatch(Stamp::ZERO)),
             (WriterState::Numbered(_), false) => Err(WriterObstacle::Rejected(Outcome::Forbidden)),
@@ -221,85 +202,45 @@ impl Shard {
         }
     }
 
-    /// Answers a request that has met an obstacle, or defers it.
-    #[cold]
-    pub(super) fn on_obstacle<P: Platform>(
+    /// Returns the entry that begins this generation, without its index and term, and the state that it continues.
+    pub(super) fn opening<D: Disk>(
         &mut self,
-        cx: &mut Context<P>,
-        client: ClientRef,
-        request: u64,
-        obstacle: WriterObstacle,
-    ) -> Admission {
-        match obstacle {
-            WriterObstacle::Searching => return Admission::Deferred,
-            WriterObstacle::Rejected(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
-            WriterObstacle::Mismatch(last)
-                if self.pending.applied() == self.raft.last().index || cx.streams.is_some() =>
-            {
-                cx.clients.answer(client, request, Outcome::Behind { last });
-            }
-            WriterObstacle::Mismatch(last) => {
-                let submit = AcceptedSubmit { id: self.raft.last(), client, request, timestamp: last.timestamp };
-                self.writer.refusals.push_back((submit, last));
-                if let Some(client) = cx.clients.slot(client) {
-                    client.pending_submits += 1;
-                }
-            }
-        }
-        Admission::Done
-    }
-
-    /// Begins the writer of this generation, if that is the next generation.
-    pub(crate) fn open_writer<P: Platform>(
-        &mut self,
-        cx: &mut Context<P>,
-        client: ClientRef,
-        request: u64,
+        log: &mut Log<D>,
+        raft: &Raft,
         generation: Epoch,
-    ) -> Admission {
-        let last = match self.check_opening(cx, client, generation) {
-            Ok(last) => last,
-            Err(obstacle) => return self.on_obstacle(cx, client, request, obstacle),
-        };
-        // A log that is full for records still lets a writer start, because that writer may have to release them.
-        let appended = match cx.log.room_for_class(Some(self.id), RecordClass::Opening, 0) {
-            Ok(()) => self.append(cx, opening_entry(self.id, generation, last), [][..].into()),
-            Err(NoRoom::Full) => Err(self.reject_log_full(cx, 0)),
-            Err(NoRoom::Busy) => return Admission::Deferred,
-        };
-        match appended {
-            Ok(id) => {
-                cx.log.draw_allowance(self.id, 0);
-                self.pending.await_acks(
-                    &mut cx.clients,
-                    Acks::Quorum,
-                    AcceptedSubmit { id, client, request, timestamp: last.timestamp },
-                );
-            }
-            Err(outcome) => cx.clients.reject_submit(client, self.id, request, outcome),
-        }
-        Admission::Done
-    }
-
-    /// Returns the state that a writer of this generation would continue.
-    fn check_opening<P: Platform>(
-        &mut self,
-        cx: &mut Context<P>,
-        client: ClientRef,
-        generation: Epoch,
-    ) -> Result<Stamp, WriterObstacle> {
-        // The bases of a cluster with an engine cannot hold a writer's state.
-        let is_unsuitable = cx.streams.is_some() || generation.0 > EPOCH_MAX;
-        if let Some(outcome) = self.submit_rejection(cx, client, Term(0)).or(is_unsuitable.then_some(Outcome::Invalid))
-        {
-            return Err(WriterObstacle::Rejected(outcome));
-        }
-        let last = match self.find_state_at_end(cx)? {
+    ) -> Result<(NewEntry, Stamp), WriterObstacle> {
+        let last = match self.find_state_at_end(log, raft)? {
             WriterState::Plain => Stamp::ZERO,
             WriterState::Numbered(last) => last,
         };
-        let is_next = last.epoch.0.checked_add(1) == Some(generation.0);
-        if is_next { Ok(last) } else { Err(WriterObstacle::Mismatch(last)) }
+        if last.epoch.0.checked_add(1) != Some(generation.0) {
+            return Err(WriterObstacle::Mismatch(last));
+        }
+        Ok((opening_entry(self.shard, generation, last), last))
+    }
+
+    /// Lets a refusal wait until the state `last` is committed.
+    pub(super) fn hold_refusal(&mut self, submit: AcceptedSubmit, last: Stamp) {
+        let is_ascending = self.refusals.back().is_none_or(|(earlier, _)| earlier.id.index <= submit.id.index);
+        assert!(is_ascending, "shard {}: waiting refusals ascend by index", self.shard);
+        self.refusals.push_back((submit, last));
+    }
+
+    /// Removes the next refusal whose state is committed.
+    #[inline]
+    pub(super) fn pop_refusal(&mut self, commit: Index) -> Option<(AcceptedSubmit, Stamp)> {
+        self.refusals.pop_front_if(|(submit, _)| submit.id.index <= commit)
+    }
+
+    pub(super) fn held_refusals(&self) -> usize {
+        self.refusals.len()
+    }
+
+    /// Forgets the state that this node had as a leader. Returns the submits whose refusals have waited.
+    pub(super) fn end_term(&mut self) -> impl Iterator<Item = AcceptedSubmit> {
+        self.uncommitted = None;
+        self.at_end = None;
+        self.refusals.drain(..).map(|(submit, _)| submit)
     }
 }
 
