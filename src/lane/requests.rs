@@ -287,10 +287,7 @@ fn dispatch<P: Platform>(
             cx.clients.reject_submit(client, shard.id, number, Outcome::Invalid);
         }
         Request::Submit(ref submit) => return on_submit(shards, at, cx, client, submit),
-        Request::Numbered(submit) => {
-            let submit = SubmitRequest { session: WRITER_SESSION, acks: Acks::Quorum, ..submit };
-            return on_submit(shards, at, cx, client, &submit);
-        }
+        Request::Numbered(submit) => return on_submit(shards, at, cx, client, &as_numbered(submit)),
         Request::OpenWriter { request, generation, .. } => return shard.open_writer(cx, client, request, generation),
         Request::Chain { .. } => cx.clients.begin_chain(client, shard.id),
         Request::Shrink(ref submit) => return on_shrink(shard, cx, client, submit),
@@ -303,7 +300,7 @@ fn dispatch<P: Platform>(
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
         Request::Registry { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Registry)),
-        Request::DroppedRecords { .. } => cx.clients.reply_with_body(client, number, &shard.stream.dropped.encode()),
+        Request::DroppedRecords { .. } => cx.clients.reply_with_body(client, number, &shard.stream.dropped().encode()),
         Request::Status { request, .. } => shard.report_status(cx, client, request),
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);
@@ -333,7 +330,9 @@ fn dispatch<P: Platform>(
         Request::GuardedChange { voters, learners, .. } => {
             answer_change(shard.change_keeping_engine(cx, voters, learners), cx, client, number);
         }
-        Request::Leadership { request, after, .. } => shard.watch_leadership(cx, client, request, after),
+        Request::Leadership { request, after, .. } => {
+            shard.watchers.watch(shard.status(cx), &mut cx.clients, client, request, after);
+        }
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
             let outcome = shard.set_target(cx, voters, learners);
@@ -353,6 +352,11 @@ fn answer_change<P: Platform>(
         Ok(status) => cx.clients.reply_with_body(client, request, &status.encode()),
         Err(outcome) => cx.clients.answer(client, request, outcome),
     }
+}
+
+/// Returns a writer's record as the shard appends it.
+fn as_numbered(submit: SubmitRequest<'_>) -> SubmitRequest<'_> {
+    SubmitRequest { session: WRITER_SESSION, acks: Acks::Quorum, ..submit }
 }
 
 fn report_members<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {

@@ -150,7 +150,7 @@ impl<P: Platform> Lane<P> {
         cx.due_streams.insert_all();
         for shard in &mut *shards {
             shard.review_charter(cx);
-            shard.restore_stream(cx);
+            shard.stream.restore(cx, shard.position);
         }
         engines::restore(shards, cx);
     }
@@ -396,7 +396,7 @@ impl<P: Platform> Lane<P> {
     fn reclaim_segment(&mut self) -> bool {
         let Lane { shards, context: Context { log, streams, .. }, log_events, .. } = self;
         let mut state_of = |id, through, into: &mut Vec<u8>| match streams {
-            Some(streams) => streams.encode_base(find(shards, id), through, into),
+            Some(streams) => find(shards, id).stream.encode_base(streams, through, into),
             None => find(shards, id).writer.encode_base(into),
         };
         log.reclaim_covered(&mut state_of, &mut |event| log_events.push(event));
@@ -412,9 +412,9 @@ impl<P: Platform> Lane<P> {
                 LogEvent::Dropped(id, before) => {
                     let shard = find(shards, id);
                     shard.raft.drop_through(before);
-                    shard.stream.note_drop();
+                    let needed = shard.stream.note_drop(before.index);
                     if let Some(streams) = &cx.streams {
-                        streams.on_dropped(&cx.log, shard, before.index);
+                        streams.covers(&cx.log, id, needed);
                     }
                 }
                 LogEvent::Fetched => {

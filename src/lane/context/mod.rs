@@ -6,6 +6,7 @@ mod chains;
 pub(super) mod clients;
 pub(super) mod connections;
 pub(super) mod drain;
+mod engine_states;
 pub(super) mod engines;
 pub(super) mod latencies;
 pub(super) mod outbox;

@@ -7,6 +7,7 @@ use crate::lane::Platform;
 use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::log::NoRoom;
 use crate::types::{ShardId, Stamp};
+use crate::wire::client::{BusyReason, Outcome};
 
 /// Time for which a rejected record counts as waiting for room. Its client retries sooner.
 const SHORTAGE_LIFETIME: Duration = Duration::from_secs(3);
@@ -39,6 +40,16 @@ impl<P: Platform> Context<P> {
     #[inline]
     pub(crate) fn starved(&self) -> Option<Stamp> {
         self.admission.starved.filter(|(_, at)| self.now.since(*at) < SHORTAGE_LIFETIME).map(|(stamp, _)| stamp)
+    }
+
+    /// Rejects the records of a stream whose last stamp has passed a large record which waits for room. They cannot
+    /// become safe before it, so no checkpoint would free the room that they take.
+    #[inline]
+    pub(crate) fn yield_room(&mut self, stamp: Stamp, last: impl FnOnce() -> Option<Stamp>) -> Result<(), Outcome> {
+        let Some(starved) = self.starved() else { return Ok(()) };
+        self.admission.starved.take_if(|_| stamp == starved);
+        let has_passed = stamp.epoch == starved.epoch && stamp > starved && last() > Some(starved);
+        if has_passed { Err(Outcome::Busy(BusyReason::Room)) } else { Ok(()) }
     }
 
     /// Whether the log still has no room for a record that it has rejected a moment ago.

@@ -67,5 +67,5 @@ impl SpaceWatch {
 /// Reports to the gateway which shards need a release. Writes of other shards change that.
 pub(crate) fn report_due_releases<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     let first = shards.partition_point(|shard| !cx.is_reserved(shard.id));
-    shards[first..].iter_mut().for_each(|shard| shard.report_leadership(cx));
+    shards[first..].iter_mut().for_each(|shard| shard.subscribers.report_leadership(cx, shard.id, &shard.raft));
 }

@@ -20,7 +20,7 @@ impl StreamFitness {
     /// Publishes the worst fitness of the lane's streams. Called once per heartbeat.
     pub(super) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         // An engine's streams are the first shards.
-        let Some((first, hints)) = shards.first().and_then(|it| Some((it, it.engine_hints(cx)?))) else { return };
+        let Some((first, hints)) = shards.first().and_then(|it| Some((it, cx.engine_hints(it.id)?))) else { return };
         // The notes on engines travel in the lane of shard 0, so its peers notice by themselves that it is cut off.
         let is_leaderless = first.id != REGISTRY_SHARD && first.raft.leader().is_none();
         self.leaderless_since = is_leaderless.then(|| self.leaderless_since.unwrap_or(cx.now));
@@ -29,7 +29,7 @@ impl StreamFitness {
         let of_lane = if is_cut_off { Fitness::Stalled } else { first.raft.fitness() };
         // A damaged shard does not rest.
         let awake = cx.timers.awake.iter().map(|at| &shards[at]);
-        let worse = awake.filter(|shard| shard.raft.fitness() > of_lane && shard.engine_hints(cx).is_some());
+        let worse = awake.filter(|shard| shard.raft.fitness() > of_lane && cx.engine_hints(shard.id).is_some());
         let fitness = worse.map(|shard| shard.raft.fitness()).max().unwrap_or(of_lane);
         let before = core::mem::replace(&mut self.published, fitness);
         if before != fitness {

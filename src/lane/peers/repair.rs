@@ -130,7 +130,7 @@ impl LaneRepairs {
         let Some(streams) = &cx.streams else { return };
         let is_stuck = shards.iter().any(|shard| {
             let suspended_ticks = shard.is_suspended.then(|| self.surveys.ticks());
-            let ticks = suspended_ticks.or_else(|| shard.stream.unreadable_next(shard.id, &cx.log));
+            let ticks = suspended_ticks.or_else(|| shard.stream.unreadable_next(&cx.log));
             cx.is_stream(shard.id) && ticks.is_some_and(|ticks| ticks >= OVERDUE_TICKS)
         });
         if core::mem::replace(&mut self.has_stuck_scan, is_stuck) != is_stuck {

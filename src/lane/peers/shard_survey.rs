@@ -191,7 +191,7 @@ impl ShardSurvey {
         self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
         self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
         shard.update_members(cx);
-        shard.restore_stream(cx);
+        shard.stream.restore(cx, shard.position);
         shard.step(cx, Input::Tick, &[]);
     }
 
@@ -210,7 +210,7 @@ impl ShardSurvey {
         }
         cx.log.adopt_base(shard.id, before, &peer.base);
         shard.raft.drop_through(before);
-        shard.restore_stream(cx);
+        shard.stream.restore(cx, shard.position);
         self.overdue = None;
         self.note(SurveyBranch::SkippedToBase, true);
         let what = format!("shard {}: it now begins after entry {}, as on node {node}", shard.id, before.index);

@@ -6,8 +6,6 @@ use crate::lane::context::Context;
 use crate::raft::Input;
 use crate::raft::succession::{Contender, EngineRank, HandoverReason, successors};
 use crate::types::NodeId;
-use crate::watermark::REGISTRY_SHARD;
-use crate::watermark::hints::EngineHints;
 use crate::wire::engine::EngineNote;
 
 impl Shard {
@@ -38,17 +36,11 @@ impl Shard {
         found.get(attempts % found.len().max(1)).map(|next| next.node)
     }
 
-    /// Returns the node's knowledge of the engines, if an engine needs to lead this shard.
-    pub(crate) fn engine_hints<'a, P: Platform>(&self, cx: &'a Context<P>) -> Option<&'a EngineHints> {
-        let table = &cx.streams.as_ref()?.table;
-        (self.id == REGISTRY_SHARD || table.floor(self.id).is_some()).then_some(&table.hints)
-    }
-
     /// Adds the facts that the protocol does not know.
     fn complete<P: Platform>(&self, cx: &Context<P>, mut voter: Contender) -> Contender {
         let node = voter.node;
         voter.is_behind = self.followers_behind().any(|behind| behind == node);
-        let Some(hints) = self.engine_hints(cx) else { return voter };
+        let Some(hints) = cx.engine_hints(self.id) else { return voter };
         if cx.engines.has_takeover {
             let mut note = if node == cx.options.node { cx.own_note() } else { cx.engines.note_of(node) };
             // An engine that has just caught up leads sooner than any successor.

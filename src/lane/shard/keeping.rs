@@ -40,7 +40,7 @@ impl Shard {
             has_bundles: cx.has_bundles(),
             has_had_checkpoint: table.is_some_and(|table| table.has_had_checkpoint.load(Ordering::Relaxed)),
             is_registered: table.is_some_and(|table| table.floor(self.id).is_some()),
-            is_stream_open: self.stream.position.is_open(),
+            is_stream_open: self.stream.is_open(),
         }
     }
 

@@ -93,7 +93,7 @@ fn reject_incomplete<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, cli
     let place = cx.large_records.place_of(client);
     let Some(parts) = place.and_then(|place| cx.large_records.receiving.remove(place)) else { return };
     let at = position_of(shards, parts.entry.shard).expect("a record begins only in a shard of the lane");
-    shards[at].note_rejected(cx, parts.stamp(), &outcome);
+    shards[at].stream.note_rejected(cx.streams.as_deref(), parts.stamp(), &outcome);
     cx.clients.reject_submit(client, parts.entry.shard, parts.request, outcome);
 }
 
@@ -194,9 +194,9 @@ impl Shard {
     fn reject_large_record<P: Platform>(&mut self, cx: &mut Context<P>, record: &LargeRecord, outcome: Outcome) {
         let stamp = record.parts().stamp();
         if record.appended_parts() > 0 {
-            self.note_partly_appended(cx, stamp, &outcome);
+            self.stream.note_gap(cx.streams.as_deref(), stamp, &outcome);
         } else {
-            self.note_rejected(cx, stamp, &outcome);
+            self.stream.note_rejected(cx.streams.as_deref(), stamp, &outcome);
         }
         end_turn(cx, record);
         cx.clients.reject_submit(record.parts().client, self.id, record.parts().request, outcome);

@@ -13,6 +13,7 @@ mod backlog;
 mod balance;
 pub(super) mod charter;
 mod class;
+mod controls;
 mod follower;
 mod handover;
 mod keeping;
@@ -25,7 +26,8 @@ pub(super) mod reads;
 pub(super) mod release;
 pub(super) mod report;
 pub(super) mod rest;
-pub(super) mod stream;
+mod stream;
+mod subscribers;
 pub(super) mod transfer;
 mod watchers;
 mod writer;
@@ -40,6 +42,7 @@ use self::reads::Reads;
 use self::report::CommitSamples;
 use self::rest::{Rest, RestState};
 use self::stream::ShardStream;
+use self::subscribers::Subscribers;
 use self::transfer::TransferAttempts;
 use self::watchers::Watchers;
 use self::writer::ShardWriter;
@@ -57,6 +60,7 @@ use crate::raft::{AppendPlan, BlockedWatch, Fitness, Input, Message, ProposeErro
 use crate::types::{
     Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
 };
+use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{BusyReason, GatewayReport, Outcome, ShardStatus, SubmitRequest};
 
 /// One Raft group and the requests that wait for it.
@@ -78,6 +82,7 @@ pub(super) struct Shard {
     releases: ShardReleases,
     pub(super) reads: Reads,
     pub(super) watchers: Watchers,
+    pub(super) subscribers: Subscribers,
     pub(super) stream: ShardStream,
     pub(super) writer: ShardWriter,
     pub(super) keeper: ShardKeeper,
@@ -125,7 +130,8 @@ impl Shard {
             releases: ShardReleases::default(),
             reads: Reads::default(),
             watchers: Watchers::default(),
-            stream: ShardStream::default(),
+            subscribers: Subscribers::default(),
+            stream: ShardStream::new(shard),
             writer: ShardWriter::new(shard),
             keeper: ShardKeeper::default(),
             transfer_attempts: TransferAttempts::default(),
@@ -169,7 +175,7 @@ impl Shard {
         match accepted {
             Ok(id) => self.pending.await_acks(&mut cx.clients, acks, AcceptedSubmit { id, client, request, timestamp }),
             Err(outcome) => {
-                self.note_rejected(cx, Stamp::new(epoch, timestamp), &outcome);
+                self.stream.note_rejected(cx.streams.as_deref(), Stamp::new(epoch, timestamp), &outcome);
                 cx.clients.reject_submit(client, self.id, request, outcome);
             }
         }
@@ -224,11 +230,15 @@ impl Shard {
     ) -> Result<EntryId, Outcome> {
         // Every follower would reject an entry with a wrong checksum, and all entries after it.
         let reserved = cx.log.reserve(payload, entry.payload_crc).map_err(|ChecksumMismatch| Outcome::Invalid)?;
-        let checked = if entry.flags & FLAG_BUNDLE == 0 { Ok(()) } else { self.check_bundle(cx, &entry, &reserved) };
+        let checked = if entry.flags & FLAG_BUNDLE == 0 {
+            Ok(())
+        } else {
+            self.stream.check_bundle(&self.raft, cx, &entry, &reserved)
+        };
         match checked.and_then(|()| self.propose(cx, &entry)) {
             Ok(id) => {
                 cx.log.append_reserved(reserved, NewEntry { id, ..entry });
-                self.note_appended(Stamp::new(entry.epoch, entry.timestamp));
+                self.stream.note_appended(Stamp::new(entry.epoch, entry.timestamp));
                 self.writer.note_appended(&entry);
                 Ok(id)
             }
@@ -243,8 +253,9 @@ impl Shard {
         debug_assert!(self.large_record.is_none(), "no entry lies between the parts of a record");
         // All parts of a record have the stamp of the first.
         if entry.flags & FLAG_CONTINUES == 0 {
-            self.check_stamp(cx, Stamp::new(entry.epoch, entry.timestamp))?;
-            self.yield_room(cx, Stamp::new(entry.epoch, entry.timestamp))?;
+            let stamp = Stamp::new(entry.epoch, entry.timestamp);
+            self.stream.check_stamp(&self.raft, cx.streams.as_deref(), stamp)?;
+            cx.yield_room(stamp, || self.stream.last_appended())?;
         }
         let id = self.raft.propose().map_err(outcome_of)?;
         cx.active.insert(self.position);
@@ -353,7 +364,7 @@ impl Shard {
         cx.log.restart_after(self.id, before, content);
         self.update_members(cx);
         self.pending.on_truncated(self.id, self.pending.applied());
-        self.restore_stream(cx);
+        self.stream.restore(cx, self.position);
     }
 
     fn send_messages<P: Platform>(&mut self, cx: &mut Context<P>, spans: &[AppendSpan]) {
@@ -401,8 +412,11 @@ impl Shard {
     fn on_role_change<P: Platform>(&mut self, cx: &mut Context<P>, change: RoleChange) {
         cx.observer.role_changed(self.id, change);
         self.stream.role_changed(change.role, self.raft.last().index);
-        self.review_engines(cx);
-        self.report_leadership(cx);
+        if self.id == REGISTRY_SHARD && self.raft.role() == Role::Leader {
+            cx.engines.moves.restart_patience(cx.now);
+        }
+        cx.engines.wake();
+        self.subscribers.report_leadership(cx, self.id, &self.raft);
         if change.leader.is_some() {
             self.elections = self.elections.saturating_add(1);
         }
@@ -426,8 +440,10 @@ impl Shard {
         let commit = self.raft.commit();
         if self.pending.on_commit(self.id, commit) {
             // A new leader takes records after the first commit.
-            self.report_leadership(cx);
-            self.announce_leadership(cx);
+            self.subscribers.report_leadership(cx, self.id, &self.raft);
+            if self.watchers.is_due(&self.raft) {
+                self.watchers.announce(self.status(cx), &mut cx.clients);
+            }
             cx.connected_peers.have_peers_promised = true;
             cx.observer.committed(self.id, commit);
         }

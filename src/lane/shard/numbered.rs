@@ -63,7 +63,7 @@ impl Shard {
         match obstacle {
             WriterObstacle::Searching => return Admission::Deferred,
             WriterObstacle::Rejected(outcome) => {
-                self.note_rejected(cx, stamp, &outcome);
+                self.stream.note_rejected(cx.streams.as_deref(), stamp, &outcome);
                 cx.clients.reject_submit(client, self.id, request, outcome);
             }
             WriterObstacle::Mismatch(last)

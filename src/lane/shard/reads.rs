@@ -388,8 +388,12 @@ fn send_registry<P: Platform>(
     let mut body = Vec::new();
     streams.registry.encode(&mut body);
     body.resize(body.len().next_multiple_of(RECORD_ALIGN_BYTES), 0);
-    let reply =
-        Reply::Records { request, next: source.stream.scanned.next(), commit: source.pending.applied(), records: &[] };
+    let reply = Reply::Records {
+        request,
+        next: source.stream.scanned().next(),
+        commit: source.pending.applied(),
+        records: &[],
+    };
     send_whole(&cx.clients, client, &reply, &body, transport)
 }
 

@@ -98,7 +98,7 @@ impl Shard {
     pub(super) fn note_released<P: Platform>(&self, cx: &mut Context<P>, through: Index) {
         let finished = match cx.streams {
             // An engine's entries are dropped only once a checkpoint covers them.
-            Some(_) => self.stream.reported.min(self.keeper.in_force().foreign_through()),
+            Some(_) => self.stream.reported().min(self.keeper.in_force().foreign_through()),
             None if cx.log.has_writers() => self.writer.covered(),
             None => self.pending.applied(),
         };

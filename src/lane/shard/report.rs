@@ -142,9 +142,9 @@ impl Shard {
         report.note(Symptom::LacksEntries, !self.is_recovering() && raft.lacks_entries());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
-        self.report_contenders(cx, &mut report);
+        cx.report_contenders(self.id, &mut report);
         if self.position == 0 && cx.engines.has_takeover() {
-            self.report_engines(cx, &mut report);
+            cx.report_engines(raft, &mut report);
         }
         report.note(Symptom::HoldsWayBack, cx.level.is_held);
         report.note(Symptom::HasEarlierEngine, cx.level.has_earlier_engine);

@@ -3,13 +3,10 @@
 
 use alloc::vec::Vec;
 
-use super::Shard;
-use crate::lane::Platform;
-use crate::lane::context::Context;
-use crate::lane::context::clients::ClientRef;
-use crate::raft::Role;
+use crate::lane::context::clients::{ClientRef, Clients};
+use crate::raft::{Raft, Role};
 use crate::types::Term;
-use crate::wire::client::Reply;
+use crate::wire::client::{Reply, ShardStatus};
 
 /// The waiting requests of one shard, at most one for each client. They do not keep an idle client connected.
 #[derive(Default)]
@@ -29,39 +26,36 @@ impl Watchers {
     pub(crate) fn remove_client(&mut self, client: Option<ClientRef>) {
         self.waiting.retain(|watcher| Some(watcher.client) != client);
     }
-}
 
-impl Shard {
     /// Answers with the shard's status as soon as this node leads in a term after `after`. Replaces the client's
     /// earlier request.
-    pub(crate) fn watch_leadership<P: Platform>(
+    pub(crate) fn watch(
         &mut self,
-        cx: &mut Context<P>,
+        status: ShardStatus,
+        clients: &mut Clients,
         client: ClientRef,
         request: u64,
         after: Term,
     ) {
-        self.watchers.remove_client(Some(client));
-        let term = self.raft.term();
-        if self.raft.role() == Role::Leader && self.watchers.announced == term && term > after {
-            let status = self.status(cx);
-            cx.clients.reply(client, &Reply::Status { request, status });
+        self.remove_client(Some(client));
+        if status.role == Role::Leader && self.announced == status.term && status.term > after {
+            clients.reply(client, &Reply::Status { request, status });
         } else {
-            self.watchers.waiting.push(Watcher { client, request, after });
+            self.waiting.push(Watcher { client, request, after });
         }
     }
 
-    /// Answers the waiting clients at a leader's first commit. Its log then shows what became of their earlier submits.
-    pub(crate) fn announce_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
-        let term = self.raft.term();
-        let is_new = self.watchers.announced != term && self.raft.role() == Role::Leader;
-        if !is_new || self.raft.term_at(self.raft.commit()) != Some(term) {
-            return;
-        }
-        self.watchers.announced = term;
-        let status = self.status(cx);
-        for watcher in self.watchers.waiting.extract_if(.., |watcher| watcher.after < term) {
-            cx.clients.reply(watcher.client, &Reply::Status { request: watcher.request, status });
+    /// Returns whether this is a leader's first commit. Its log then shows what became of the clients' earlier submits.
+    pub(super) fn is_due(&self, raft: &Raft) -> bool {
+        self.announced != raft.term() && raft.role() == Role::Leader && raft.term_at(raft.commit()) == Some(raft.term())
+    }
+
+    /// Answers the waiting clients with the status of a new leader.
+    pub(super) fn announce(&mut self, status: ShardStatus, clients: &mut Clients) {
+        assert!(status.term > self.announced, "shard {}: a term is announced once", status.shard);
+        self.announced = status.term;
+        for watcher in self.waiting.extract_if(.., |watcher| watcher.after < status.term) {
+            clients.reply(watcher.client, &Reply::Status { request: watcher.request, status });
         }
     }
 }

@@ -190,8 +190,11 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         let first = &mut shards[0];
         expire(cx);
         first.pass_lead_if_better(cx);
-        if core::mem::take(&mut cx.engines.owes_cut) && first.raft.transfer_target().is_none() {
-            first.cut_claimed_epoch(cx);
+        if core::mem::take(&mut cx.engines.owes_cut)
+            && first.raft.transfer_target().is_none()
+            && cx.streams.as_ref().is_some_and(|streams| first.stream.cut_claimed_epoch(streams.table.open_epoch()))
+        {
+            cx.due_streams.insert(first.position);
         }
         announce(first, cx);
     }
@@ -218,7 +221,7 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 
 /// Sends the own engine's note to the peers, and publishes the hints for the other lanes.
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
-    let (note, eligible) = (cx.own_note(), first.survey_engines(cx).eligible);
+    let (note, eligible) = (cx.own_note(), cx.survey_engines(&first.raft).eligible);
     let impaired = cx.engines_where(|note| note.has_impaired_lane);
     let guess = first.guess_home(cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
@@ -305,15 +308,15 @@ impl Shard {
         let is_lost = cx.streams.as_ref().is_some_and(|streams| streams.table.has_lost_checkpoint());
         let members = self.raft.members();
         let awaits_first_save = self.keeper.awaits_first_save() && !cx.is_saved(self.id);
-        let (serving, address) = self.serving_engine(cx).unzip();
+        let (serving, address) = cx.serving_engine(&self.raft).unzip();
         LeaseAnswer {
-            engines: self.survey_engines(cx),
+            engines: cx.survey_engines(&self.raft),
             advice: cx.engines.save_requests.advice(is_lost).inviting(awaits_first_save),
             spares: cx.engines.spares(members.voters),
             resync: cx.engines.resync.order(),
             round: cx.engines.notes.iter().map(|it| it.card.round).max().unwrap_or_default(),
             digests: cx.tally_digests(members.voters, members.all()),
-            diverged: self.diverged_engines(cx),
+            diverged: cx.diverged_engines(&self.raft),
             serving: serving.into_iter().collect(),
             address: address.unwrap_or_default(),
         }

@@ -11,7 +11,6 @@ mod confirm;
 pub(super) mod engines;
 mod moves;
 
-use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::Platform;
@@ -19,13 +18,11 @@ use super::context::Context;
 use super::context::shard_set::ShardSet;
 use super::context::streams::{LaneStreams, last_dropped};
 use super::shard::Shard;
-use super::shard::stream::{IdleState, ShardStream};
 use crate::io::Disk;
 use crate::log::Log;
-use crate::types::{Index, Stamp};
-use crate::watermark::epochs::Registry;
-use crate::watermark::table::{StreamsSummary, WatermarkTable};
-use crate::watermark::{ControlRecord, REGISTRY_SHARD, StreamPosition, encoding};
+use crate::types::Stamp;
+use crate::watermark::REGISTRY_SHARD;
+use crate::watermark::table::StreamsSummary;
 
 const TABLE_POLL_PERIOD: Duration = Duration::from_millis(5);
 
@@ -52,11 +49,14 @@ pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     for at in visited.iter() {
         let shard = &mut shards[at];
         shard.append_due_controls(cx, &streams);
-        let is_followed = !shard.stream.subscribers.is_empty() && !cx.is_reserved(shard.id);
-        if is_followed && shard.notify_subscribers(cx, &streams, reports_progress) {
-            streams.unreported.insert(at);
+        let is_followed = !shard.subscribers.is_empty() && !cx.is_reserved(shard.id);
+        if is_followed {
+            let status = shard.stream.status(&shard.raft, &streams, cx.drain.has_started());
+            if shard.subscribers.notify(&mut cx.clients, &streams.table, status, reports_progress) {
+                streams.unreported.insert(at);
+            }
         }
-        if !is_followed || (shard.id != REGISTRY_SHARD && !shard.stream.has_prompt_subscriber()) {
+        if !is_followed || (shard.id != REGISTRY_SHARD && !shard.subscribers.has_prompt()) {
             streams.subscribed.remove(at);
         }
     }
@@ -76,68 +76,21 @@ pub(crate) fn release_scanned<P: Platform>(shards: &[Shard], cx: &mut Context<P>
 impl LaneStreams {
     fn scan<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let commit = shard.raft.commit();
-        if shard.stream.reported >= commit {
+        if shard.stream.reported() >= commit {
             return;
         }
-        if cx.log.shard(shard.id).last_droppable() > shard.stream.last_used && !cx.log.shard(shard.id).needs_release() {
-            self.keep_idle_state(shard);
-        }
-        let LaneStreams { table, registry, .. } = self;
-        let is_registry = shard.id == REGISTRY_SHARD;
-        let has_moved = shard.stream.scan(shard.id, commit, &mut cx.log, |position, control, header| {
-            if is_registry {
-                registry.declare_bundles(header.declared_streams().unwrap_or(0));
-                apply_registration(registry, table, position, control);
-            }
-            position.apply(control);
-        });
-        if has_moved {
-            shard.stream.publish(shard.id, table);
-        }
-        shard.stream.reported = shard.stream.scanned.min(commit);
-        self.unreleased.push(shard.position);
-        if shard.stream.scanned < commit {
+        if !shard.stream.advance(commit, &mut cx.log, self) {
             // More entries are in memory, or being read from the disk.
             cx.due_streams.insert(shard.position);
         }
-    }
-
-    /// Keeps the present state for the log's next bases, before the scan passes another used entry.
-    #[cold]
-    fn keep_idle_state(&self, shard: &mut Shard) {
-        let ShardStream { scanned, last_used, .. } = shard.stream;
-        let mut encoded = Vec::new();
-        self.encode_state(shard, &mut encoded);
-        shard.stream.idle = Some(IdleState { scanned, last_used, encoded });
+        self.unreleased.push(shard.position);
     }
 
     /// Lets the log drop the scanned entries that nobody needs.
     fn release<D: Disk>(&self, shard: &Shard, log: &mut Log<D>) {
-        let reported = shard.stream.reported;
+        let reported = shard.stream.reported();
         log.set_saved(shard.id, self.table.saved(shard.id).min(reported));
         log.set_committed(shard.id, reported);
-    }
-
-    /// Appends the state of a shard's stream, for a base of its log after any entry up to `through`.
-    pub(crate) fn encode_base(&self, shard: &mut Shard, through: Index, into: &mut Vec<u8>) {
-        shard.stream.idle.take_if(|idle| idle.scanned < through);
-        match &shard.stream.idle {
-            Some(idle) => into.extend_from_slice(&idle.encoded),
-            None => self.encode_state(shard, into),
-        }
-    }
-
-    fn encode_state(&self, shard: &Shard, into: &mut Vec<u8>) {
-        let ShardStream { position, scanned, last_used, published_from, .. } = &shard.stream;
-        let open_epoch = self.table.open_epoch().max(*published_from);
-        let registry = (shard.id == REGISTRY_SHARD).then_some(&self.registry);
-        encoding::encode_base([*scanned, *last_used], open_epoch, position, registry, into);
-    }
-
-    /// Notes that the log has dropped the shard's entries up to `before`.
-    pub(crate) fn on_dropped<D: Disk>(&self, log: &Log<D>, shard: &Shard, before: Index) {
-        let last_used = shard.stream.idle.as_ref().map_or(shard.stream.last_used, |idle| idle.last_used);
-        self.covers(log, shard.id, last_used.min(before));
     }
 
     /// Reads the table if it has changed. Adds the streams to `visited` that the change concerns.
@@ -165,8 +118,7 @@ impl LaneStreams {
         if self.published_epoch != open {
             self.published_epoch = open;
             for shard in shards {
-                shard.stream.position.discard_ends_before(open);
-                shard.stream.publish(shard.id, &self.table);
+                shard.stream.begin_epoch(open, &self.table);
             }
             visited.insert_all();
         }
@@ -181,25 +133,5 @@ impl LaneStreams {
             self.watermark = watermark;
             visited.insert_members(&self.subscribed);
         }
-    }
-}
-
-/// Applies a control record of the registry shard, and publishes its effect before the registry stream's own position.
-fn apply_registration(
-    registry: &mut Registry,
-    table: &WatermarkTable,
-    registry_position: &StreamPosition,
-    control: &ControlRecord,
-) {
-    registry.apply(control, registry_position);
-    match *control {
-        ControlRecord::Register { stream } if stream.0 < table.shards() => {
-            table.register(stream, registry.floor(stream).expect("the registry has just applied the registration"));
-        }
-        ControlRecord::EpochClosed { epoch, last } => {
-            table.close_epoch(Stamp::new(epoch, last));
-            registry.forget_before(epoch);
-        }
-        _ => {}
     }
 }

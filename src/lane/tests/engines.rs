@@ -35,7 +35,7 @@ fn lease(is_lifeline: bool) -> Request<'static> {
 fn state_at_follower(trio: &mut Trio) -> EngineState {
     trio.run_for(2 * HEARTBEAT);
     let lane = &trio.lanes[2];
-    lane.shards[0].survey_engines(&lane.context).state_of(NodeId(1))
+    lane.context.survey_engines(&lane.shards[0].raft).state_of(NodeId(1))
 }
 
 #[test]

@@ -1,15 +1,16 @@
 //! The requests that a cluster with bundles accepts, and the leader's check of a bundle.
 
+use super::ShardStream;
 use crate::io::ClientTransport as _;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
-use crate::lane::shard::Shard;
 use crate::lane::{Observer as _, Platform};
 use crate::limits::CLAIM_TIMESTAMP;
 use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, BundleShape};
 use crate::log::record::STATE_SESSION;
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE};
 use crate::log::{NewEntry, ReservedEntry};
+use crate::raft::Raft;
 use crate::types::Stamp;
 use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{Outcome, Request, StreamRequest};
@@ -58,11 +59,12 @@ impl<P: Platform> Context<P> {
     }
 }
 
-impl Shard {
+impl ShardStream {
     /// Checks the log's copy of a bundle, or of its first part. No engine could read past a committed bundle that is
     /// malformed, or that repeats a stamp.
     pub(in crate::lane) fn check_bundle<P: Platform>(
         &self,
+        raft: &Raft,
         cx: &mut Context<P>,
         entry: &NewEntry,
         reserved: &ReservedEntry,
@@ -72,7 +74,7 @@ impl Shard {
         }
         let head = BundleHead::decode(Stamp::new(entry.epoch, entry.timestamp), entry.serial);
         let head = head.map_err(|_| Outcome::Invalid)?;
-        self.check_stamp(cx, head.last)?;
+        self.check_stamp(raft, cx.streams.as_deref(), head.last)?;
         if let BundleShape::Packed(_) = head.shape {
             if entry.flags & FLAG_MORE != 0 {
                 return Err(Outcome::Invalid);

@@ -1,49 +1,47 @@
 //! A shard as an engine's stream: the position that its committed entries give it.
 
 mod bundles;
-mod engines;
 mod leader;
-mod subscribers;
+mod term;
 
 use alloc::vec::Vec;
 
-use self::leader::StreamLeader;
-use self::subscribers::Subscriber;
-use super::Shard;
+use self::term::StreamLeader;
 use crate::io::Disk;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::streams::last_dropped;
+use crate::lane::context::streams::{LaneStreams, last_dropped};
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::Log;
 use crate::log::record::{RecordHeader, RecordKind};
 use crate::raft::{Role, Span};
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
-use crate::watermark::encoding::RecordBound;
+use crate::watermark::encoding::{self, RecordBound};
+use crate::watermark::epochs::Registry;
 use crate::watermark::table::WatermarkTable;
-use crate::watermark::{ControlRecord, StreamBase, StreamPosition};
+use crate::watermark::{ControlRecord, REGISTRY_SHARD, StreamBase, StreamPosition};
 
 /// Headers of one stream that are scanned in one turn.
 const HEADERS_PER_TURN: u64 = 4096;
 
 #[derive(Default)]
 pub(crate) struct ShardStream {
-    pub(crate) position: StreamPosition,
+    shard: ShardId,
+    position: StreamPosition,
     /// The last committed entry that was scanned. After a restart, the commit index may be behind it for a while.
-    pub(crate) scanned: Index,
+    scanned: Index,
     /// The last scanned entry that is no no-op.
-    pub(crate) last_used: Index,
+    last_used: Index,
     /// No scanned record has a later stamp.
     last_record: Stamp,
     /// The bound on the records at the last drop. A transaction reader needs it to pass over a dropped promise.
-    pub(crate) dropped: RecordBound,
+    dropped: RecordBound,
     /// Committed and scanned entries that were reported to the log.
-    pub(crate) reported: Index,
+    reported: Index,
     /// The position lacks the ends of earlier epochs, so it is not published before this one has opened here.
-    pub(crate) published_from: Epoch,
-    pub(crate) idle: Option<IdleState>,
+    published_from: Epoch,
+    idle: Option<IdleState>,
     leader: Option<StreamLeader>,
-    pub(crate) subscribers: Vec<Subscriber>,
     /// This leader does not transfer the stream to the leader of shard 0 before this time.
     pub(crate) follows_at: Time,
     /// That time for a stream that has come back. Two nodes may each take the other for the leader of shard 0.
@@ -54,21 +52,74 @@ pub(crate) struct ShardStream {
 
 /// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry it. A
 /// later state names a later used entry, so the base would require a checkpoint of the no-ops, which no node has.
-pub(crate) struct IdleState {
-    pub(crate) scanned: Index,
-    pub(crate) last_used: Index,
-    pub(crate) encoded: Vec<u8>,
+struct IdleState {
+    scanned: Index,
+    last_used: Index,
+    encoded: Vec<u8>,
 }
 
 impl ShardStream {
+    pub(super) fn new(shard: ShardId) -> ShardStream {
+        ShardStream { shard, ..ShardStream::default() }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.position.is_open()
+    }
+
+    pub(super) fn scanned(&self) -> Index {
+        self.scanned
+    }
+
+    /// Returns the last entry that is committed and scanned.
+    pub(crate) fn reported(&self) -> Index {
+        self.reported
+    }
+
+    pub(crate) fn dropped(&self) -> &RecordBound {
+        &self.dropped
+    }
+
+    /// Continues with the state in the base of the shard's log, if the log has one. `at` is the shard's position.
+    pub(crate) fn restore<P: Platform>(&mut self, cx: &mut Context<P>, at: usize) {
+        let Some(streams) = &mut cx.streams else { return };
+        let Some(base) = StreamBase::decode(cx.log.shard(self.shard).base_state()) else { return };
+        // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
+        let dropped = last_dropped(&cx.log, self.shard);
+        if !streams.covers(&cx.log, self.shard, dropped) {
+            streams.table.note_once_saved(self.shard, dropped);
+        }
+        let StreamBase { scanned, last_used, open_epoch, position, registry } = base;
+        let is_idle = last_used < cx.log.first(self.shard).previous();
+        self.idle =
+            is_idle.then(|| IdleState { scanned, last_used, encoded: cx.log.shard(self.shard).base_state().to_vec() });
+        cx.log.expect_record(self.shard, last_used);
+        if scanned < self.scanned {
+            // The leader has dropped its last segment earlier than this node has read on.
+            return;
+        }
+        if let Some(registry) = registry {
+            streams.table.restore(&registry);
+            streams.registry = registry;
+        }
+        self.last_record = position.last();
+        self.position = position;
+        self.scanned = scanned;
+        self.last_used = last_used;
+        self.published_from = open_epoch;
+        self.publish(&streams.table);
+        cx.due_streams.insert(at);
+    }
+
     /// Handles a change of leadership. `last` is a new leader's first entry.
     pub(crate) fn role_changed(&mut self, role: Role, last: Index) {
-        self.leader = (role == Role::Leader).then(|| StreamLeader::new(last));
+        self.leader = (role == Role::Leader).then(|| StreamLeader { first_index: last, ..StreamLeader::default() });
         self.follows_at = self.follows_again_at;
     }
 
     /// Returns for how many ticks of repair the next header to scan has been unreadable, if it is.
-    pub(crate) fn unreadable_next<D: Disk>(&self, shard: ShardId, log: &Log<D>) -> Option<u32> {
+    pub(crate) fn unreadable_next<D: Disk>(&self, log: &Log<D>) -> Option<u32> {
+        let shard = self.shard;
         let next = self.scanned.next();
         if next < log.first(shard) || next > log.last(shard).index {
             return None;
@@ -76,25 +127,79 @@ impl ShardStream {
         log.entries().unreadable_ticks(shard, next).filter(|_| log.entries().unreadable_header(shard, next).is_none())
     }
 
-    /// Notes that the log has dropped entries, all of which are scanned.
-    pub(crate) fn note_drop(&mut self) {
+    /// Notes that the log has dropped its entries up to `before`, all of which are scanned. Returns the last entry that
+    /// a checkpoint must cover now.
+    pub(crate) fn note_drop(&mut self, before: Index) -> Index {
         self.dropped = RecordBound { through: self.scanned, stamp: self.last_record };
+        self.idle.as_ref().map_or(self.last_used, |idle| idle.last_used).min(before)
     }
 
-    pub(crate) fn publish(&self, shard: ShardId, table: &WatermarkTable) {
+    /// Publishes the position in an epoch that has just opened.
+    pub(crate) fn begin_epoch(&mut self, open: Epoch, table: &WatermarkTable) {
+        self.position.discard_ends_before(open);
+        self.publish(table);
+    }
+
+    fn publish(&self, table: &WatermarkTable) {
         if table.open_epoch() >= self.published_from {
-            table.publish(shard, &self.position);
+            table.publish(self.shard, &self.position);
         }
     }
 
+    /// Appends the stream's state, for a base of its log after any entry up to `through`.
+    pub(crate) fn encode_base(&mut self, streams: &LaneStreams, through: Index, into: &mut Vec<u8>) {
+        self.idle.take_if(|idle| idle.scanned < through);
+        match &self.idle {
+            Some(idle) => into.extend_from_slice(&idle.encoded),
+            None => self.encode_state(streams, into),
+        }
+    }
+
+    fn encode_state(&self, streams: &LaneStreams, into: &mut Vec<u8>) {
+        let open_epoch = streams.table.open_epoch().max(self.published_from);
+        let registry = (self.shard == REGISTRY_SHARD).then_some(&streams.registry);
+        encoding::encode_base([self.scanned, self.last_used], open_epoch, &self.position, registry, into);
+    }
+
+    /// Keeps the present state for the log's next bases, before the scan passes another used entry.
+    #[cold]
+    fn keep_idle_state(&mut self, streams: &LaneStreams) {
+        let mut encoded = Vec::new();
+        self.encode_state(streams, &mut encoded);
+        self.idle = Some(IdleState { scanned: self.scanned, last_used: self.last_used, encoded });
+    }
+
+    /// Follows the commit index, and publishes the position. Returns whether it has reached that index.
+    #[inline]
+    pub(crate) fn advance<D: Disk>(&mut self, commit: Index, log: &mut Log<D>, streams: &mut LaneStreams) -> bool {
+        debug_assert!(self.reported <= self.scanned, "shard {}: the log may drop only scanned entries", self.shard);
+        if log.shard(self.shard).last_droppable() > self.last_used && !log.shard(self.shard).needs_release() {
+            self.keep_idle_state(streams);
+        }
+        let LaneStreams { table, registry, .. } = streams;
+        let is_registry = self.shard == REGISTRY_SHARD;
+        let has_moved = self.scan(commit, log, |position, control, header| {
+            if is_registry {
+                registry.declare_bundles(header.declared_streams().unwrap_or(0));
+                apply_registration(registry, table, position, control);
+            }
+            position.apply(control);
+        });
+        if has_moved {
+            self.publish(table);
+        }
+        self.reported = self.scanned.min(commit);
+        self.scanned >= commit
+    }
+
     /// Scans committed entries as far as they are in memory. Returns whether it found a control record.
-    pub(crate) fn scan<D: Disk>(
+    fn scan<D: Disk>(
         &mut self,
-        shard: ShardId,
         commit: Index,
         log: &mut Log<D>,
         mut take: impl FnMut(&mut StreamPosition, &ControlRecord, &RecordHeader),
     ) -> bool {
+        let shard = self.shard;
         let until = Index(commit.0.min(self.scanned.0 + HEADERS_PER_TURN));
         let mut moved = false;
         while self.scanned < until {
@@ -128,33 +233,22 @@ impl ShardStream {
     }
 }
 
-impl Shard {
-    /// Continues with the state in the base of the shard's log, if the log has one.
-    pub(crate) fn restore_stream<P: Platform>(&mut self, cx: &mut Context<P>) {
-        let Some(streams) = &mut cx.streams else { return };
-        let Some(base) = StreamBase::decode(cx.log.shard(self.id).base_state()) else { return };
-        // Without a checkpoint of the dropped entries, this node could not rebuild the engine's tables.
-        let dropped = last_dropped(&cx.log, self.id);
-        if !streams.covers(&cx.log, self.id, dropped) {
-            streams.table.note_once_saved(self.id, dropped);
+/// Applies a control record of the registry shard, and publishes its effect before the registry stream's own position.
+fn apply_registration(
+    registry: &mut Registry,
+    table: &WatermarkTable,
+    registry_position: &StreamPosition,
+    control: &ControlRecord,
+) {
+    registry.apply(control, registry_position);
+    match *control {
+        ControlRecord::Register { stream } if stream.0 < table.shards() => {
+            table.register(stream, registry.floor(stream).expect("the registry has just applied the registration"));
         }
-        let StreamBase { scanned, last_used, open_epoch, position, registry } = base;
-        let is_idle = last_used < cx.log.first(self.id).previous();
-        self.stream.idle =
-            is_idle.then(|| IdleState { scanned, last_used, encoded: cx.log.shard(self.id).base_state().to_vec() });
-        cx.log.expect_record(self.id, last_used);
-        if scanned < self.stream.scanned {
-            // The leader has dropped its last segment earlier than this node has read on.
-            return;
+        ControlRecord::EpochClosed { epoch, last } => {
+            table.close_epoch(Stamp::new(epoch, last));
+            registry.forget_before(epoch);
         }
-        if let Some(registry) = registry {
-            streams.table.restore(&registry);
-            streams.registry = registry;
-        }
-        self.stream.last_record = position.last();
-        self.stream.position = position;
-        (self.stream.scanned, self.stream.last_used, self.stream.published_from) = (scanned, last_used, open_epoch);
-        self.stream.publish(self.id, &streams.table);
-        cx.due_streams.insert(self.position);
+        _ => {}
     }
 }

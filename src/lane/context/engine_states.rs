@@ -1,0 +1,77 @@
+//! The states of the members' engines, for reports and leases. `registry` is the protocol's state of shard 0.
+
+use core::sync::atomic::Ordering;
+
+use super::Context;
+use crate::lane::Platform;
+use crate::raft::Raft;
+use crate::types::{NodeId, NodeSet, ShardId};
+use crate::watermark::REGISTRY_SHARD;
+use crate::watermark::hints::EngineHints;
+use crate::wire::client::{HealthReport, Symptom};
+use crate::wire::engine::{AdvertisedAddress, EngineState, EngineSurvey};
+
+impl<P: Platform> Context<P> {
+    /// Returns the node's knowledge of the engines, if an engine needs to lead this shard.
+    pub(crate) fn engine_hints(&self, shard: ShardId) -> Option<&EngineHints> {
+        let table = &self.streams.as_ref()?.table;
+        (shard == REGISTRY_SHARD || table.floor(shard).is_some()).then_some(&table.hints)
+    }
+
+    /// Adds the facts that decide where a stream can go, if an engine could lead.
+    pub(crate) fn report_contenders(&self, shard: ShardId, report: &mut HealthReport) {
+        let Some(hints) = self.engine_hints(shard).filter(|hints| !hints.eligible().is_empty()) else { return };
+        report.note(Symptom::FollowsEngine, true);
+        report.engines.eligible = hints.eligible();
+        report.impaired = hints.impaired();
+    }
+
+    /// Adds the engines, and the problems of this node's checkpoints, to the report of shard 0.
+    pub(crate) fn report_engines(&self, registry: &Raft, report: &mut HealthReport) {
+        report.note(Symptom::HasTakeover, true);
+        report.engines = self.survey_engines(registry);
+        report.slow_engines = self.engines.report.pace.slow_spares;
+        report.diverged = self.diverged_engines(registry);
+        report.note(Symptom::TablesDiffer, self.own_note().is_disputed);
+        report.note(Symptom::DigestFails, self.own_note().fails_digests);
+        report.note(Symptom::ShardTaken, self.engines.lease.is_some_and(|lease| self.lacks_shard(&lease.terms)));
+        report.note(Symptom::EngineHalted, self.engines.resync.order().number != 0);
+        report.note(
+            Symptom::EngineServes,
+            self.serving_engine(registry).is_some_and(|(node, _)| node == self.options.node),
+        );
+        report.note(Symptom::EngineCrawls, self.own_note().is_crawling);
+        report.note(Symptom::EngineBrakes, self.own_note().is_braking);
+        if let Some(problem) = self.engines.lease.and_then(|lease| lease.terms.saves.problem) {
+            report.note(problem.into(), true);
+        }
+        if let Some(table) = self.streams.as_ref().map(|streams| &streams.table) {
+            report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
+            report.note(Symptom::CheckpointLost, table.has_lost_checkpoint() && !table.has_damaged_checkpoint());
+        }
+    }
+
+    /// Returns the members whose engine has diverged.
+    pub(crate) fn diverged_engines(&self, registry: &Raft) -> NodeSet {
+        self.engines_where(|note| note.has_diverged).intersection(registry.members().all())
+    }
+
+    /// Returns the leader and the address of its engine, if that engine accepts transactions.
+    pub(crate) fn serving_engine(&self, registry: &Raft) -> Option<(NodeId, AdvertisedAddress)> {
+        let serving = self.engines_where(|note| note.state == EngineState::Leading && !note.is_changing_over);
+        let leader = registry.leader().filter(|leader| serving.contains(*leader))?;
+        let peer = self.engines.notes.iter().find(|it| it.peer == leader);
+        Some((leader, peer.map_or(&self.engines.report.card, |peer| &peer.card).address))
+    }
+
+    /// Returns the states of all engines.
+    pub(crate) fn survey_engines(&self, registry: &Raft) -> EngineSurvey {
+        let members = registry.members();
+        let mut survey = EngineSurvey::default();
+        let peers = self.engines.notes.iter().filter(|it| members.all().contains(it.peer)).map(|it| (it.peer, it.note));
+        for (node, note) in peers.chain([(self.options.node, self.own_note())]) {
+            survey.add(node, &note, members.voters.contains(node));
+        }
+        survey
+    }
+}
