@@ -42,6 +42,7 @@ use super::streams::engines;
 use super::{LaneOptions, Observer, Platform, drain, streams};
 use crate::io::{ClientTransport, Clock, DiskError, Parker, PeerTransport, SegmentId};
 use crate::log::{Log, LogEvent, RecoveredShard};
+use crate::raft::succession::HandoverReason;
 use crate::raft::{Input, Role};
 use crate::types::{ShardId, Time};
 use crate::watermark::table::WatermarkTable;
@@ -497,7 +498,11 @@ fn tick<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, idle: &mut IdleW
         }
         shards[at].step(cx, Input::Tick, &[]);
         shards[at].continue_change(cx);
-        shards[at].balance_leadership(cx);
+        let shard = &mut shards[at];
+        if let Some(to) = shard.balance.due_transfer(&mut shard.raft, cx) {
+            cx.timers.next_balance_at = cx.now.plus(cx.options.heartbeat);
+            shard.hand_over(cx, HandoverReason::Balance(to), 0);
+        }
         from = at + 1;
     }
     let next_look = idle.look(cx.now, &mut cx.log);

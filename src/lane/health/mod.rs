@@ -19,8 +19,8 @@ use self::streams::StreamFitness;
 use super::context::Context;
 use super::events::Impairment;
 use super::shard::Shard;
-use super::shard::report::SAMPLE_INTERVAL_MIN;
-use super::shard::transfer::is_full;
+use super::shard::duties::is_full;
+use super::shard::samples::SAMPLE_INTERVAL_MIN;
 use super::{LaneOptions, Observer, Platform};
 use crate::io::Disk;
 use crate::log::Log;
@@ -241,7 +241,7 @@ impl HealthCheck {
         for shard in shards {
             shard.raft.set_fitness(fitness);
             if self.impairment.is_none() {
-                shard.transfer_attempts.made = 0;
+                shard.duties.forget_attempts();
             }
         }
     }

@@ -37,7 +37,8 @@ impl SpaceWatch {
     /// Reviews the log's space. Called once per heartbeat.
     pub(crate) fn review<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         cx.active.take_members(&mut cx.searching);
-        let is_missed = |shard: &Shard| shard.keeper.is_for_machine() && shard.may_lack_commits();
+        let is_missed =
+            |shard: &Shard| shard.keeper.is_for_machine() && shard.commit_samples.may_lack_commits(&shard.raft);
         cx.admission.misses_machine =
             cx.log.has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
         if !self.has_recovered(cx) {

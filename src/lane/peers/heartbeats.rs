@@ -36,7 +36,10 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, link: 
     }
     let mut from = 0;
     while is_due && let Some(position) = cx.timers.awake.next(from) {
-        shards[position].rest_if_idle(cx);
+        let Shard { raft, rest, balance, commit_samples, .. } = &mut shards[position];
+        if rest.lead(raft, balance, cx) {
+            commit_samples.settle(raft);
+        }
         from = position + 1;
     }
     let met = cx.connected_peers.met();
@@ -81,7 +84,7 @@ fn watch<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) ->
 
 /// Handles a new connection. The peer may run another release now, or on another directory.
 pub(crate) fn on_connected<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
-    for shard in shards.iter_mut().filter(|shard| shard.rest.state == RestState::Leading) {
+    for shard in shards.iter_mut().filter(|shard| shard.rest.state() == RestState::Leading) {
         shard.keep_awake(cx);
     }
 }
@@ -107,7 +110,10 @@ fn on_heartbeat<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: us
             shards[position].wake(cx);
         }
         for position in positions(number, offered & !unchanged) {
-            shards[position].follow_into_rest(cx, slot);
+            let Shard { raft, rest, commit_samples, .. } = &mut shards[position];
+            if rest.follow(raft, cx, slot) {
+                commit_samples.settle(raft);
+            }
         }
     }
     let peer = &mut cx.heartbeats.peers[slot];

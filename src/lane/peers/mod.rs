@@ -69,7 +69,7 @@ impl Peers {
                 self.level.on_link(peer);
                 for shard in shards.iter_mut().filter(|_| by_peer) {
                     shard.on_link_closed(cx, &self.lifelines, peer);
-                    shard.balance_after_restart(cx, peer);
+                    shard.balance.on_peer_ended(&shard.raft, cx.now, peer);
                 }
             }
             PeerEvent::Frame { from, bytes } if wire::heartbeat::is_heartbeat(bytes) => {

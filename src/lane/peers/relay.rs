@@ -58,7 +58,7 @@ impl GatewayRelay {
             voters: report.voters,
             members: report.members,
             connected: report.connected,
-            behind: shards.iter().flat_map(Shard::followers_behind).collect(),
+            behind: shards.iter().flat_map(|shard| shard.commit_samples.followers_behind(&shard.raft)).collect(),
         };
         if !message.is_empty() {
             self.outgoing.push((survey.connected, wire::relay::encode(&message)));

@@ -10,12 +10,10 @@
 
 use core::time::Duration;
 
-use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::raft::Role;
-use crate::raft::succession::HandoverReason;
-use crate::types::{NodeId, NodeSet, Time};
+use crate::raft::{Raft, Role};
+use crate::types::{LaneId, NodeId, NodeSet, Time};
 
 /// Election timeouts for which the preferred leader must have been present.
 const PRESENT_TIMEOUTS: u32 = 40;
@@ -29,6 +27,8 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(3600);
 /// A shard's way back to its preferred leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderBalance {
+    /// The place of the preferred leader among the voters, before it wraps around.
+    turn: usize,
     /// The former leader, if this node keeps the leadership that it got on request.
     kept_from: Option<NodeId>,
     /// Since when the preferred leader has been present.
@@ -38,6 +38,11 @@ pub(crate) struct LeaderBalance {
 }
 
 impl LeaderBalance {
+    pub(super) fn new(position: usize, lane: LaneId) -> LeaderBalance {
+        // The lanes of a node lead equally many shards, too.
+        LeaderBalance { turn: position + usize::from(lane.0), ..LeaderBalance::default() }
+    }
+
     /// This node was elected. `requested_by`: the former leader, if it had requested the election.
     pub(crate) fn on_elected(&mut self, now: Time, requested_by: Option<NodeId>) {
         (self.kept_from, self.present_since) = (requested_by, now);
@@ -54,58 +59,55 @@ impl LeaderBalance {
         let (waited, at) = self.last;
         if now.since(at) < FORGOTTEN_AFTER { shortest.max(GROWTH * waited) } else { shortest }
     }
-}
 
-impl Shard {
     /// Returns the voter that is to lead the shard.
-    fn preferred_leader<P: Platform>(&self, cx: &Context<P>) -> Option<NodeId> {
-        let voters = self.raft.members().voters;
-        // The lanes of a node lead equally many, too.
-        voters.iter().nth((self.position + usize::from(cx.options.lane.0)) % voters.len().max(1))
+    fn preferred_leader(&self, raft: &Raft) -> Option<NodeId> {
+        let voters = raft.members().voters;
+        voters.iter().nth(self.turn % voters.len().max(1))
     }
 
     /// Handles the end of a peer's process. The next one may run before the peer counts as silent.
-    pub(crate) fn balance_after_restart<P: Platform>(&mut self, cx: &Context<P>, peer: NodeId) {
-        if self.balance.kept_from == Some(peer) || self.preferred_leader(cx) == Some(peer) {
-            self.balance.restart(cx.now);
+    pub(crate) fn on_peer_ended(&mut self, raft: &Raft, now: Time, peer: NodeId) {
+        if self.kept_from == Some(peer) || self.preferred_leader(raft) == Some(peer) {
+            self.restart(now);
         }
     }
 
-    /// As leader, returns when [`Shard::balance_leadership`] has work, unless a peer leaves or an absent peer returns.
-    pub(crate) fn balance_due_at<P: Platform>(&self, cx: &Context<P>, absent: NodeSet) -> Time {
-        let preferred = self.preferred_leader(cx).filter(|to| *to != cx.options.node && !absent.contains(*to));
+    /// As leader, returns when a transfer becomes due, unless a peer leaves or an absent peer returns.
+    pub(crate) fn due_at<P: Platform>(&self, raft: &Raft, cx: &Context<P>, absent: NodeSet) -> Time {
+        let preferred = self.preferred_leader(raft).filter(|to| *to != cx.options.node && !absent.contains(*to));
         if preferred.is_none() || !cx.options.balance_leaders || cx.streams.is_some() {
             return Time::NEVER;
         }
-        match self.balance.kept_from {
+        match self.kept_from {
             Some(former) if absent.contains(former) => cx.now,
             Some(_) => Time::NEVER,
-            None => self.balance.present_since.plus(self.balance.wait(cx.now, cx.options.election_timeout)),
+            None => self.present_since.plus(self.wait(cx.now, cx.options.election_timeout)),
         }
     }
 
-    /// As leader, transfers leadership to the preferred leader if that is due. Called at each tick.
-    pub(crate) fn balance_leadership<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if self.raft.role() != Role::Leader || !cx.options.balance_leaders || cx.streams.is_some() {
-            return;
+    /// As leader, returns the preferred leader if a transfer to it is due. Called at each tick.
+    pub(crate) fn due_transfer<P: Platform>(&mut self, raft: &mut Raft, cx: &Context<P>) -> Option<NodeId> {
+        if raft.role() != Role::Leader || !cx.options.balance_leaders || cx.streams.is_some() {
+            return None;
         }
-        let Some(to) = self.preferred_leader(cx).filter(|to| *to != cx.options.node) else { return };
-        let is_former_away = self.balance.kept_from.is_some_and(|former| !self.raft.is_peer_alive(former, cx.now));
-        if is_former_away || !self.raft.can_take_over(to, cx.now) {
-            self.balance.restart(cx.now);
-            return;
+        let to = self.preferred_leader(raft).filter(|to| *to != cx.options.node)?;
+        let is_former_away = self.kept_from.is_some_and(|former| !raft.is_peer_alive(former, cx.now));
+        if is_former_away || !raft.can_take_over(to, cx.now) {
+            self.restart(cx.now);
+            return None;
         }
-        let wait = self.balance.wait(cx.now, cx.options.election_timeout);
-        let is_due = self.balance.kept_from.is_none() && cx.now.since(self.balance.present_since) >= wait;
+        let wait = self.wait(cx.now, cx.options.election_timeout);
+        let is_due = self.kept_from.is_none() && cx.now.since(self.present_since) >= wait;
         // One shard after the other: each transfer delays the submits of its shard.
-        if !is_due || cx.now < cx.timers.next_balance_at || cx.drain.is_requested() || self.raft.members().is_changing()
-        {
-            return;
+        if !is_due || cx.now < cx.timers.next_balance_at || cx.drain.is_requested() || raft.members().is_changing() {
+            return None;
         }
-        if self.raft.can_propose().is_ok() && self.raft.is_ready_to_lead(to, cx.now) {
-            (self.balance.last, self.balance.present_since) = ((wait, cx.now), cx.now);
-            cx.timers.next_balance_at = cx.now.plus(cx.options.heartbeat);
-            self.hand_over(cx, HandoverReason::Balance(to), 0);
+        if raft.can_propose().is_err() || !raft.is_ready_to_lead(to, cx.now) {
+            return None;
         }
+        self.last = (wait, cx.now);
+        self.present_since = cx.now;
+        Some(to)
     }
 }

@@ -100,8 +100,8 @@ impl Shard {
     /// As leader, takes the next step of a change. Called at each tick.
     pub(crate) fn continue_change<P: Platform>(&mut self, cx: &mut Context<P>) {
         if self.has_open_change(cx) && !self.append_next_members(cx) && self.raft.must_leave() {
-            self.hand_over(cx, HandoverReason::Leaving, self.transfer_attempts.made);
-            self.transfer_attempts.made += 1;
+            let attempts = self.duties.count_attempt();
+            self.hand_over(cx, HandoverReason::Leaving, attempts);
         }
     }
 

@@ -14,6 +14,7 @@ mod balance;
 pub(super) mod charter;
 mod class;
 mod controls;
+pub(super) mod duties;
 mod follower;
 mod handover;
 mod keeping;
@@ -24,26 +25,26 @@ mod numbered;
 mod pending;
 pub(super) mod reads;
 pub(super) mod release;
-pub(super) mod report;
+mod report;
 pub(super) mod rest;
+pub(super) mod samples;
 mod stream;
 mod subscribers;
-pub(super) mod transfer;
 mod watchers;
 mod writer;
 
 use self::balance::LeaderBalance;
 use self::charter::ShardKeeper;
 use self::charter::releases::ShardReleases;
+use self::duties::{LeaderDuties, lacks_sound_log};
 pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::pending::PendingCommits;
 use self::reads::Reads;
-use self::report::CommitSamples;
 use self::rest::{Rest, RestState};
+use self::samples::CommitSamples;
 use self::stream::ShardStream;
 use self::subscribers::Subscribers;
-use self::transfer::TransferAttempts;
 use self::watchers::Watchers;
 use self::writer::ShardWriter;
 use super::context::assembly::LargeRecord;
@@ -55,7 +56,6 @@ use crate::limits::SUBMITS_PENDING_MAX;
 use crate::log::bundle::BUNDLE_SESSION;
 use crate::log::record::{FLAG_BUNDLE, FLAG_CONTINUES, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::log::{ChecksumMismatch, NamedMembers, NewEntry, NoRoom, RecordClass, RecoveredShard, record};
-use crate::raft::succession::HandoverReason;
 use crate::raft::{AppendPlan, BlockedWatch, Fitness, Input, Message, ProposeError, Raft, Role, RoleChange};
 use crate::types::{
     Durable, EntryId, Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Time, Timestamp,
@@ -86,8 +86,7 @@ pub(super) struct Shard {
     pub(super) stream: ShardStream,
     pub(super) writer: ShardWriter,
     pub(super) keeper: ShardKeeper,
-    /// Attempts to transfer leadership because this node cannot serve.
-    pub(super) transfer_attempts: TransferAttempts,
+    pub(super) duties: LeaderDuties,
     pub(super) blocked: BlockedWatch,
     pub(super) balance: LeaderBalance,
     pub(super) commit_samples: CommitSamples,
@@ -121,7 +120,7 @@ impl Shard {
             id: shard,
             position,
             raft,
-            rest: Rest::default(),
+            rest: Rest::new(position),
             is_suspended: false,
             awaited: Default::default(),
             possible_loss_until: Time(0),
@@ -134,9 +133,9 @@ impl Shard {
             stream: ShardStream::new(shard),
             writer: ShardWriter::new(shard),
             keeper: ShardKeeper::default(),
-            transfer_attempts: TransferAttempts::default(),
+            duties: LeaderDuties::default(),
             blocked: BlockedWatch::default(),
-            balance: LeaderBalance::default(),
+            balance: LeaderBalance::new(position, options.lane),
             commit_samples: CommitSamples::default(),
             gateway_report: GatewayReport::default(),
             elections: 0,
@@ -197,7 +196,7 @@ impl Shard {
         let is_busy = !has_share(own, self.pending_submits(), SUBMITS_PENDING_MAX);
         self.append_rejection(cx)
             .or_else(|| self.term_rejection(term))
-            .or_else(|| self.lacks_sound_log(cx).then_some(Outcome::Busy(BusyReason::Damaged)))
+            .or_else(|| lacks_sound_log(&self.raft, cx).then_some(Outcome::Busy(BusyReason::Damaged)))
             .or(is_busy.then_some(Outcome::Busy(BusyReason::Submits)))
     }
 
@@ -265,7 +264,7 @@ impl Shard {
 
     /// Sends new entries to the followers that have room for them.
     pub(super) fn replicate<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if self.rest.state != RestState::Awake && !self.raft.has_uncommitted() {
+        if self.rest.state() != RestState::Awake && !self.raft.has_uncommitted() {
             return;
         }
         self.wake(cx);
@@ -411,6 +410,7 @@ impl Shard {
     /// decides, and are answered as unknown only if none comes in time.
     fn on_role_change<P: Platform>(&mut self, cx: &mut Context<P>, change: RoleChange) {
         cx.observer.role_changed(self.id, change);
+        self.duties.on_role_change(change.role, cx.now, &cx.options);
         self.stream.role_changed(change.role, self.raft.last().index);
         if self.id == REGISTRY_SHARD && self.raft.role() == Role::Leader {
             cx.engines.moves.restart_patience(cx.now);
@@ -425,7 +425,6 @@ impl Shard {
             cx.clients.complete_submit(&submit, Outcome::NotLeader { leader: change.leader });
         }
         if change.role == Role::Leader {
-            self.transfer_attempts = TransferAttempts::of_new_leader(cx.now, &cx.options);
             self.balance.on_elected(cx.now, self.raft.election_requested_by());
             // The waiting submits are from an earlier term, whose indexes may be reused.
             self.pending.give_up_commits(&mut cx.clients);
@@ -477,6 +476,17 @@ impl Shard {
         self.pending.len() + self.writer.held_refusals()
     }
 
+    /// Ends the shard's rest, if it rests.
+    #[inline]
+    pub(super) fn wake<P: Platform>(&mut self, cx: &mut Context<P>) {
+        self.rest.wake(&mut self.raft, cx);
+    }
+
+    /// As leader, sends heartbeats of this shard for an election timeout from now on.
+    pub(super) fn keep_awake<P: Platform>(&mut self, cx: &mut Context<P>) {
+        self.rest.keep_awake(&mut self.raft, cx);
+    }
+
     pub(super) fn status<P: Platform>(&self, cx: &Context<P>) -> ShardStatus {
         ShardStatus {
             shard: self.id,
@@ -489,19 +499,6 @@ impl Shard {
             elections: self.elections,
             log_used_permille: cx.log_used_permille(self.id, self.is_left_to_engine(cx)),
         }
-    }
-
-    pub(super) fn transfer<P: Platform>(&mut self, cx: &mut Context<P>, to: NodeId) -> Outcome {
-        if self.raft.role() != Role::Leader {
-            return Outcome::NotLeader { leader: self.raft.leader() };
-        }
-        if !self.raft.members().voters.contains(to) {
-            return Outcome::Invalid;
-        }
-        if to != cx.options.node && self.hand_over(cx, HandoverReason::Requested(to), 0).is_none() {
-            return Outcome::Busy(BusyReason::Target);
-        }
-        Outcome::Accepted
     }
 }
 

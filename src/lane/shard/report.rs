@@ -1,79 +1,18 @@
 //! Observations of a lane about the health of its shards. Clients request them, and the node's metrics use them.
 
-use core::time::Duration;
-
 use super::Shard;
+use super::duties::lacks_sound_log;
 use crate::io::Disk as _;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::limits::{BLOCK_BYTES_MAX, LOG_FORMAT_VERSION};
 use crate::log::{NoRoom, RecordClass};
-use crate::raft::{Fitness, Raft, Role};
-use crate::types::{Index, NodeId, NodeSet};
+use crate::raft::Fitness;
+use crate::types::NodeSet;
 use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
 
-/// Shortest interval between two samples of the commit index. A longer election timeout replaces it.
-pub(crate) const SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(1);
-
-/// Intervals for which entries must have waited without any commit before the shard counts as stalled.
-const STALLED_INTERVALS: u8 = 3;
-
-/// Recent commit indexes of a shard. They tell a follower that is behind from one whose entries are in transit.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct CommitSamples {
-    older: Index,
-    newer: Index,
-    /// Number of samples in a row that found the same commit index, and entries after it.
-    waiting: u8,
-    /// The commit index in the last append of a leader.
-    of_leader: Index,
-    /// That index at the older and the newer sample. The first append after a time without a leader sets both.
-    goals: Option<[Index; 2]>,
-}
-
-impl CommitSamples {
-    /// Records the commit index. Called once per interval.
-    pub(crate) fn sample(&mut self, raft: &Raft) {
-        let commit = raft.commit();
-        let before = if commit == self.newer { self.waiting } else { 0 };
-        let is_waiting = raft.leader().is_some() && raft.last().index > commit;
-        let waiting = if is_waiting { before.saturating_add(1) } else { 0 };
-        let goals = self.goals.filter(|_| raft.leader().is_some()).map(|[_, newer]| [newer, self.of_leader]);
-        *self = CommitSamples { older: self.newer, newer: commit, waiting, goals, ..*self };
-    }
-
-    /// Records the commit index that an append states.
-    #[inline]
-    pub(super) fn on_append(&mut self, commit: Index) {
-        self.of_leader = commit;
-        self.goals.get_or_insert([commit; 2]);
-    }
-
-    /// Records the commit index of a shard that begins to rest, and so is not sampled.
-    pub(crate) fn settle(&mut self, raft: &Raft) {
-        *self = CommitSamples { older: raft.commit(), newer: raft.commit(), ..CommitSamples::default() };
-    }
-}
-
 impl Shard {
-    /// As leader, returns the followers that lack entries which were committed a second ago, or earlier.
-    pub(crate) fn followers_behind(&self) -> impl Iterator<Item = NodeId> {
-        self.raft.followers().filter(|(_, durable, _)| *durable < self.commit_samples.older).map(|(node, ..)| node)
-    }
-
-    /// As follower, returns whether this node lacks entries which were committed a second ago, or before it heard the
-    /// leader.
-    fn is_behind(&self) -> bool {
-        let is_following = self.raft.role() == Role::Follower && self.raft.leader().is_some();
-        is_following && self.commit_samples.goals.is_some_and(|[older, _]| self.pending.durable() < older)
-    }
-
-    /// Returns whether the shard may have committed entries that this node lacks.
-    pub(crate) fn may_lack_commits(&self) -> bool {
-        self.raft.leader().is_none() || self.raft.last().index < self.commit_samples.of_leader
-    }
-
     /// Returns whether the shard does not count in its group until peers have answered its survey.
     pub(crate) fn is_recovering(&self) -> bool {
         self.is_suspended || !self.awaited.is_empty()
@@ -95,12 +34,13 @@ impl Shard {
         let members = raft.members();
         let peers = cx.options.peers.iter().copied();
         let connected: NodeSet = peers.filter(|peer| cx.connected_peers.store_tag(*peer).is_some()).collect();
+        let is_behind = samples.is_behind(raft, self.pending.durable());
         let mut report = HealthReport {
             voters: members.voters,
             outgoing: members.outgoing,
             members: members.all(),
             connected,
-            behind: self.followers_behind().chain(self.is_behind().then_some(cx.options.node)).collect(),
+            behind: samples.followers_behind(raft).chain(is_behind.then_some(cx.options.node)).collect(),
             needed_format: LOG_FORMAT_VERSION.into(),
             node: cx.facts,
             level: cx.level.cluster as u64,
@@ -133,7 +73,7 @@ impl Shard {
         self.report_room(cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
-        report.note(Symptom::NoSoundLog, self.lacks_sound_log(cx));
+        report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
         report.note(Symptom::PossibleLoss, cx.now < self.possible_loss_until);
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
@@ -157,7 +97,7 @@ impl Shard {
         report.gateway = self.gateway_report;
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());
         report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
-        report.note(Symptom::CommitStalled, samples.waiting > STALLED_INTERVALS && raft.commit() == samples.newer);
+        report.note(Symptom::CommitStalled, samples.is_stalled(raft));
         report
     }
 

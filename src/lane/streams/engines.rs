@@ -7,7 +7,7 @@
 //! A lease decides only when an epoch ends and where a leadership goes. No promise depends on it, or on a clock.
 //! Nothing here runs in a cluster whose engines have never held a lease.
 
-use super::confirm;
+use super::{confirm, moves};
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
 use crate::lane::context::engines::{HeldLease, PeerNote};
@@ -223,7 +223,7 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), cx.survey_engines(&first.raft).eligible);
     let impaired = cx.engines_where(|note| note.has_impaired_lane);
-    let guess = first.guess_home(cx);
+    let guess = moves::guess_home(&first.raft, cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
     let checkpoint = streams.table.saved(REGISTRY_SHARD).0;
     let message =

@@ -14,13 +14,10 @@ use crate::lane::context::Context;
 use crate::lane::events::EngineEvent;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
-use crate::raft::Role;
 use crate::raft::succession::HandoverReason;
+use crate::raft::{Raft, Role};
 use crate::types::NodeId;
 use crate::wire::engine::EngineState;
-
-/// Election timeouts between two transfers of a stream to the leader of shard 0.
-const FOLLOW_TIMEOUTS: u32 = 2;
 
 /// Election timeouts without a leader of shard 0 after which a node gives its streams away, and tries the next voter.
 const GUESS_TIMEOUTS: u32 = 8;
@@ -66,16 +63,6 @@ impl Shard {
         cx.observer.engine_event(EngineEvent::LeadPassed(to, state));
     }
 
-    /// Returns each other voter in turn, once shard 0 has had no known leader for long. Only this lane's link may be
-    /// cut, and no engine can lead while the node's other lanes keep their streams.
-    pub(super) fn guess_home<P: Platform>(&self, cx: &mut Context<P>) -> Option<NodeId> {
-        let since = &mut cx.engines.leaderless_since;
-        *since = self.raft.leader().is_none().then(|| since.unwrap_or(cx.now));
-        let periods = cx.now.since((*since)?).as_nanos() / (GUESS_TIMEOUTS * cx.options.election_timeout).as_nanos();
-        let others = || self.raft.members().voters.iter().filter(|voter| *voter != cx.options.node);
-        others().nth((periods as usize).checked_sub(1)?.checked_rem(others().count())?)
-    }
-
     /// As leader of a stream, transfers it to the node that leads shard 0.
     pub(super) fn follow_home<P: Platform>(&mut self, cx: &mut Context<P>, home: NodeId) {
         let is_registered = cx.streams.as_ref().is_some_and(|streams| streams.table.floor(self.id).is_some());
@@ -83,10 +70,19 @@ impl Shard {
             return;
         }
         self.wake(cx);
-        let is_due = cx.now >= self.stream.follows_at && self.raft.transfer_target().is_none();
+        let is_due = self.duties.may_follow(cx.now) && self.raft.transfer_target().is_none();
         if is_due && !cx.drain.is_requested() && self.hand_over(cx, HandoverReason::Following(home), 0).is_some() {
-            self.stream.follows_at = cx.now.plus(FOLLOW_TIMEOUTS * cx.options.election_timeout);
-            self.stream.follows_again_at = cx.now.plus(cx.options.heartbeat);
+            self.duties.note_followed(cx.now, &cx.options);
         }
     }
+}
+
+/// Returns each other voter in turn, once shard 0 has had no known leader for long. Only this lane's link may be
+/// cut, and no engine can lead while the node's other lanes keep their streams.
+pub(super) fn guess_home<P: Platform>(registry: &Raft, cx: &mut Context<P>) -> Option<NodeId> {
+    let since = &mut cx.engines.leaderless_since;
+    *since = registry.leader().is_none().then(|| since.unwrap_or(cx.now));
+    let periods = cx.now.since((*since)?).as_nanos() / (GUESS_TIMEOUTS * cx.options.election_timeout).as_nanos();
+    let others = || registry.members().voters.iter().filter(|voter| *voter != cx.options.node);
+    others().nth((periods as usize).checked_sub(1)?.checked_rem(others().count())?)
 }

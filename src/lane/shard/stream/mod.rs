@@ -15,7 +15,7 @@ use crate::limits::APPEND_BYTES_MAX;
 use crate::log::Log;
 use crate::log::record::{RecordHeader, RecordKind};
 use crate::raft::{Role, Span};
-use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::types::{Epoch, Index, ShardId, Stamp};
 use crate::watermark::encoding::{self, RecordBound};
 use crate::watermark::epochs::Registry;
 use crate::watermark::table::WatermarkTable;
@@ -42,12 +42,6 @@ pub(crate) struct ShardStream {
     published_from: Epoch,
     idle: Option<IdleState>,
     leader: Option<StreamLeader>,
-    /// This leader does not transfer the stream to the leader of shard 0 before this time.
-    pub(crate) follows_at: Time,
-    /// That time for a stream that has come back. Two nodes may each take the other for the leader of shard 0.
-    pub(crate) follows_again_at: Time,
-    /// The first and the last time at which this leader has found its log full, while it waited for a checkpoint.
-    pub(crate) full_during: Option<(Time, Time)>,
 }
 
 /// The state of a stream whose log may drop no-ops after the last used entry. Bases among these no-ops carry it. A
@@ -114,7 +108,6 @@ impl ShardStream {
     /// Handles a change of leadership. `last` is a new leader's first entry.
     pub(crate) fn role_changed(&mut self, role: Role, last: Index) {
         self.leader = (role == Role::Leader).then(|| StreamLeader { first_index: last, ..StreamLeader::default() });
-        self.follows_at = self.follows_again_at;
     }
 
     /// Returns for how many ticks of repair the next header to scan has been unreadable, if it is.
