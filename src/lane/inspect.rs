@@ -138,6 +138,6 @@ impl<P: Platform> Lane<P> {
     /// Returns whether a shard takes no message of the protocol, because the log has a hole.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn is_suspended(&self, shard: ShardId) -> bool {
-        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].is_suspended)
+        position_of(&self.shards, shard).is_some_and(|at| self.shards[at].recovery.is_suspended())
     }
 }

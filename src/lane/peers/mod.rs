@@ -103,7 +103,7 @@ impl Peers {
         let Some(at) = position_of(shards, id) else {
             return cx.observer.malformed_frame(from, &format_args!("shard {id} does not live in this lane"));
         };
-        if shards[at].is_suspended {
+        if shards[at].recovery.is_suspended() {
             return;
         }
         // A node that has lost its log and joins with another directory keeps none of the promises of the former one.

@@ -129,7 +129,7 @@ impl LaneRepairs {
     fn report_stuck_scan<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>) {
         let Some(streams) = &cx.streams else { return };
         let is_stuck = shards.iter().any(|shard| {
-            let suspended_ticks = shard.is_suspended.then(|| self.surveys.ticks());
+            let suspended_ticks = shard.recovery.is_suspended().then(|| self.surveys.ticks());
             let ticks = suspended_ticks.or_else(|| shard.stream.unreadable_next(&cx.log));
             cx.is_stream(shard.id) && ticks.is_some_and(|ticks| ticks >= OVERDUE_TICKS)
         });

@@ -15,7 +15,6 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use core::time::Duration;
 
 use super::survey::WARNING_TICKS;
 use crate::lane::context::Context;
@@ -26,16 +25,13 @@ use crate::log::{
     ChainMeans, DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, SurveyAnswers, Surveyor,
 };
 use crate::raft::{InitialState, Input, Role};
-use crate::types::{EntryId, Index, NodeSet};
+use crate::types::{EntryId, Index, NodeSet, ShardId};
 
 /// Ticks after which a shard accepts the base of a peer, although other peers may still have the entries.
 const BASE_TICKS: u32 = 2;
 
 /// Ticks without a copy after which a sketch names an uncommitted entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
-
-/// Time for which health reports show a possible loss. No event can rule the loss out.
-const LOSS_WARNING: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A rare course of a survey. The simulator checks that its runs take each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +116,7 @@ impl ShardSurvey {
 
     /// Returns whether the shard is linked and has no doubt.
     pub(super) fn is_sure<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
-        !shard.is_unsure(cx) && self.base_write.is_none()
+        !cx.is_unsure(shard.id) && self.base_write.is_none()
     }
 
     /// Returns whether the shard has no further question.
@@ -144,11 +140,12 @@ impl ShardSurvey {
         if !cx.log.shard(shard.id).is_unlinked() && self.base_write.is_none() {
             self.advance_linked(shard, cx);
         }
-        shard.awaited = self.awaited(shard, cx);
-        if shard.is_recovering() && ticks > WARNING_TICKS {
-            let has_no_voter = shard.awaited.intersection(shard.raft.members().electors()).is_empty();
-            self.note(SurveyBranch::NonVoterAwaited, has_no_voter && !shard.awaited.is_empty());
-            self.note(SurveyBranch::AnswersInsufficient, shard.awaited.is_empty());
+        let awaited = self.awaited(shard, cx);
+        shard.recovery.await_nodes(awaited);
+        if shard.recovery.is_recovering() && ticks > WARNING_TICKS {
+            let has_no_voter = awaited.intersection(shard.raft.members().electors()).is_empty();
+            self.note(SurveyBranch::NonVoterAwaited, has_no_voter && !awaited.is_empty());
+            self.note(SurveyBranch::AnswersInsufficient, awaited.is_empty());
         }
     }
 
@@ -159,7 +156,7 @@ impl ShardSurvey {
     /// Returns the nodes without whose answer the shard cannot go on.
     fn awaited<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
         let has_leader = self.answers.sketches().any(|(node, _)| Some(node) == shard.raft.leader());
-        if !shard.is_suspended && (has_leader || !shard.raft.lacks_entries()) {
+        if !shard.recovery.is_suspended() && (has_leader || !shard.raft.lacks_entries()) {
             return NodeSet::default();
         }
         let surveyor = shard.surveyor(cx);
@@ -178,7 +175,7 @@ impl ShardSurvey {
         let Some(chain) = cx.log.find_chain(shard.id, &peers, means) else { return };
         let base = chain.base_of.and_then(|number| peers.get(number));
         let lacks_room = chain.last().term > shard.raft.term() && cx.log.writer().room_for_vote().is_err();
-        if lacks_room || base.is_some_and(|peer| !shard.may_begin(cx, chain.before, peer)) {
+        if lacks_room || base.is_some_and(|peer| !cx.may_begin(shard.id, chain.before, peer)) {
             return;
         }
         let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
@@ -204,7 +201,7 @@ impl ShardSurvey {
         let is_held = shard.raft.term_at(before.index) == Some(before.term) && lost >= cx.log.first(shard.id);
         if !is_held
             || before.index > shard.pending.applied().min(shard.pending.durable())
-            || !shard.may_begin(cx, before, peer)
+            || !cx.may_begin(shard.id, before, peer)
         {
             return;
         }
@@ -236,8 +233,7 @@ impl ShardSurvey {
     /// Lowers the floor of a linked shard as far as the answers allow, and ends its doubt at that floor.
     fn advance_linked<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let is_in_doubt = cx.log.shard(shard.id).is_in_doubt();
-        if shard.is_suspended && (!is_in_doubt || cx.log.is_journaled(shard.id)) {
-            shard.is_suspended = false;
+        if (!is_in_doubt || cx.log.is_journaled(shard.id)) && shard.recovery.resume() {
             shard.raft.lower_floor_to_term();
         }
         if (is_in_doubt || shard.raft.has_committed_guess()) && cx.log.writer().room_for_vote().is_ok() {
@@ -265,14 +261,14 @@ impl ShardSurvey {
             self.warn_of_lost_ends(shard, cx, &surveyor, end.last.max(surveyor.own.last).index);
             shard.raft.lower_floor(floor);
             self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
-            if core::mem::take(&mut shard.is_suspended) {
+            if shard.recovery.resume() {
                 let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
                 self.note(SurveyBranch::TermsSkipped, is_shared);
                 shard.raft.forgo_term(end.term, &mut cx.effects);
                 shard.step(cx, Input::Tick, &[]);
             }
         }
-        if !shard.is_suspended && shard.raft.has_committed_guess() && end.clears_guesses(&surveyor.own) {
+        if !shard.recovery.is_suspended() && shard.raft.has_committed_guess() && end.clears_guesses(&surveyor.own) {
             self.clear_guesses(shard, cx, &end, Index(surveyor.own.in_force.index));
         }
     }
@@ -288,7 +284,7 @@ impl ShardSurvey {
         let may_have_lost =
             self.answers.is_majority_in_doubt(surveyor) && self.answers.end_of_leader(surveyor).is_none();
         if may_have_lost && !core::mem::replace(&mut self.has_warned, true) {
-            shard.possible_loss_until = cx.now.plus(LOSS_WARNING);
+            shard.recovery.warn_of_loss(cx.now);
             let what = format!(
                 "a majority of the voters has started with a hole, and no node has an entry after {last}. If the holes \
                  held later entries, they are lost. Check that your last acknowledged record can be read"
@@ -329,11 +325,6 @@ impl ShardSurvey {
 }
 
 impl Shard {
-    /// Returns whether the log is unlinked or in doubt.
-    pub(super) fn is_unsure<P: Platform>(&self, cx: &Context<P>) -> bool {
-        cx.log.shard(self.id).is_unlinked() || cx.log.shard(self.id).is_in_doubt()
-    }
-
     fn surveyor<P: Platform>(&self, cx: &Context<P>) -> Surveyor {
         let peers = NodeSet::from_iter(cx.options.peers.iter().copied()).difference(cx.connected_peers.deleted);
         let has_journal = cx.log.is_journaled(self.id);
@@ -344,7 +335,7 @@ impl Shard {
         let mut sketch = cx.log.sketch(self.id, HOPELESS_TICKS);
         sketch.is_leader = self.raft.role() == Role::Leader;
         sketch.lacks_last_record = self.writer.lacks_entry(&cx.log);
-        if self.is_suspended && cx.log.shard(self.id).is_in_doubt() && !cx.log.is_journaled(self.id) {
+        if self.recovery.is_suspended() && cx.log.shard(self.id).is_in_doubt() && !cx.log.is_journaled(self.id) {
             sketch.suspend(DoubtfulStarts(cx.host().doubtful_starts()));
         }
         if sketch.in_force.index == 0 {
@@ -352,14 +343,21 @@ impl Shard {
         }
         sketch
     }
+}
 
-    /// Returns whether the log may begin with a peer's base. That needs the same checks as the base of a leader.
-    fn may_begin<P: Platform>(&self, cx: &Context<P>, before: EntryId, peer: &LogSketch) -> bool {
-        let Ok(content) = cx.log.writer().check_base(&peer.base, self.id, before) else { return false };
-        let is_covered = cx.streams.as_ref().is_none_or(|streams| {
-            let needed = LaneStreams::check_base(self.id, before.index, content.state);
-            needed.is_some_and(|needed| streams.covers(&cx.log, self.id, needed))
+impl<P: Platform> Context<P> {
+    /// Returns whether a shard's log is unlinked or in doubt.
+    pub(super) fn is_unsure(&self, shard: ShardId) -> bool {
+        self.log.shard(shard).is_unlinked() || self.log.shard(shard).is_in_doubt()
+    }
+
+    /// Returns whether a shard's log may begin with a peer's base. That needs the same checks as the base of a leader.
+    fn may_begin(&self, shard: ShardId, before: EntryId, peer: &LogSketch) -> bool {
+        let Ok(content) = self.log.writer().check_base(&peer.base, shard, before) else { return false };
+        let is_covered = self.streams.as_ref().is_none_or(|streams| {
+            let needed = LaneStreams::check_base(shard, before.index, content.state);
+            needed.is_some_and(|needed| streams.covers(&self.log, shard, needed))
         });
-        is_covered && cx.log.writer().room_for_base(content.state.len()).is_ok()
+        is_covered && self.log.writer().room_for_base(content.state.len()).is_ok()
     }
 }

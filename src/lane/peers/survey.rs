@@ -72,11 +72,11 @@ impl Surveys {
         Some(format!(
             "shard {}: suspended {}, unlinked {}, in doubt {}; lacks entries {}, awaits {}; {ends:?}",
             shard.id,
-            shard.is_suspended,
+            shard.recovery.is_suspended(),
             log.shard(shard.id).is_unlinked(),
             log.shard(shard.id).is_in_doubt(),
             shard.raft.lacks_entries(),
-            shard.awaited,
+            shard.recovery.awaited(),
         ))
     }
 
@@ -94,11 +94,10 @@ impl Surveys {
     /// journal.
     pub(crate) fn begin<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>) {
         for shard in shards {
-            if !shard.is_unsure(cx) {
+            if !cx.is_unsure(shard.id) {
                 continue;
             }
-            shard.is_suspended = true;
-            shard.raft.suspend();
+            shard.recovery.suspend(&mut shard.raft);
             self.open(cx, shard.position);
             self.unsure += 1;
         }
@@ -227,9 +226,9 @@ impl Surveys {
 
     fn warn_of_waiting<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
         let is_stuck = |shard: &Shard| shard.raft.lacks_entries() && shard.raft.leader().is_none();
-        let waiting = shards.iter().filter(|shard| shard.is_recovering() || is_stuck(shard));
+        let waiting = shards.iter().filter(|shard| shard.recovery.is_recovering() || is_stuck(shard));
         let count = waiting.clone().count();
-        let silent: NodeSet = waiting.flat_map(|shard| shard.awaited.iter()).collect();
+        let silent: NodeSet = waiting.flat_map(|shard| shard.recovery.awaited().iter()).collect();
         if !silent.is_empty() {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
                 "the log may have lost entries or votes of {count} shards. They stay out of their groups until node \

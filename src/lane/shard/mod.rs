@@ -24,6 +24,7 @@ pub(super) mod noop;
 mod numbered;
 mod pending;
 pub(super) mod reads;
+mod recovery;
 pub(super) mod release;
 mod report;
 pub(super) mod rest;
@@ -41,6 +42,7 @@ pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::pending::PendingCommits;
 use self::reads::Reads;
+use self::recovery::ShardRecovery;
 use self::rest::{Rest, RestState};
 use self::samples::CommitSamples;
 use self::stream::ShardStream;
@@ -70,12 +72,7 @@ pub(super) struct Shard {
     pub(super) position: usize,
     pub(super) raft: Raft,
     pub(super) rest: Rest,
-    /// Whether the shard takes no message of the protocol: see [`super::peers::shard_survey`].
-    pub(super) is_suspended: bool,
-    /// The nodes for whose answer a shard with a hole waits.
-    pub(super) awaited: crate::types::NodeSet,
-    /// The end of the warning that the last committed entries may be lost.
-    pub(super) possible_loss_until: Time,
+    pub(super) recovery: ShardRecovery,
     pub(super) pending: PendingCommits,
     /// A large record that is being appended over several turns.
     pub(super) large_record: Option<LargeRecord>,
@@ -121,9 +118,7 @@ impl Shard {
             position,
             raft,
             rest: Rest::new(position),
-            is_suspended: false,
-            awaited: Default::default(),
-            possible_loss_until: Time(0),
+            recovery: ShardRecovery::default(),
             pending: PendingCommits::new(before.index, last.get().index),
             large_record: None,
             releases: ShardReleases::default(),

@@ -13,11 +13,6 @@ use crate::types::NodeSet;
 use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
 
 impl Shard {
-    /// Returns whether the shard does not count in its group until peers have answered its survey.
-    pub(crate) fn is_recovering(&self) -> bool {
-        self.is_suspended || !self.awaited.is_empty()
-    }
-
     fn report_room<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
         // A log that has room for less than a block accepts at most one more write.
         let room = cx.log.room_for_class(Some(self.id), RecordClass::Record, BLOCK_BYTES_MAX);
@@ -47,7 +42,7 @@ impl Shard {
             rejected: cx.host().rejected().intersection(members.all()).difference(connected),
             without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.shard(self.id).released().0,
-            awaited: self.awaited,
+            awaited: self.recovery.awaited(),
             ..HealthReport::default()
         };
         let fallback = cx.host().fallback();
@@ -74,12 +69,12 @@ impl Shard {
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
         report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
-        report.note(Symptom::PossibleLoss, cx.now < self.possible_loss_until);
+        report.note(Symptom::PossibleLoss, self.recovery.warns_of_loss(cx.now));
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
         report.note(Symptom::LogWorn, cx.log.writer().is_worn());
-        report.note(Symptom::Suspended, self.is_recovering());
-        report.note(Symptom::LacksEntries, !self.is_recovering() && raft.lacks_entries());
+        report.note(Symptom::Suspended, self.recovery.is_recovering());
+        report.note(Symptom::LacksEntries, !self.recovery.is_recovering() && raft.lacks_entries());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         cx.report_contenders(self.id, &mut report);

@@ -63,7 +63,7 @@ fn leader_alone_ends_the_doubt_of_a_node_with_a_journal() {
     trio.isolate(1);
     trio.submit(0, b"needs the damaged node");
     trio.run_until(10 * TIMEOUT, |trio| !is_in_doubt(trio, 2) && trio.lanes[0].shards[0].raft.commit() == Index(5));
-    assert!(trio.lanes[2].shards[0].awaited.is_empty());
+    assert!(trio.lanes[2].shards[0].recovery.awaited().is_empty());
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn node_in_doubt_elects_no_leader_before_every_peer_has_answered() {
     trio.isolate(0);
     trio.run_for(20 * TIMEOUT);
     assert!(!has_leader(&trio, 0..3) && !trio.lanes[2].is_suspended(SHARD));
-    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(1)]));
+    assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), NodeSet::from_iter([NodeId(1)]));
     trio.cuts = vec![(0, 1), (1, 0)];
     trio.run_until(20 * TIMEOUT, |trio| has_leader(trio, 0..3) && !is_in_doubt(trio, 2));
 }
@@ -83,12 +83,12 @@ fn answer_does_not_outlast_the_start_of_another_peer() {
     restart_with(&mut trio, 2, lose_first_record);
     trio.cuts = vec![(2, 1)];
     trio.run_for(2 * TIMEOUT);
-    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(2)]));
+    assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), NodeSet::from_iter([NodeId(2)]));
     trio.cuts = vec![(2, 0)];
     restart_with(&mut trio, 1, |_| {});
     trio.run_for(10 * TIMEOUT);
     assert!(trio.lanes[2].is_suspended(SHARD));
-    assert_eq!(trio.lanes[2].shards[0].awaited, NodeSet::from_iter([NodeId(1)]));
+    assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), NodeSet::from_iter([NodeId(1)]));
 }
 
 #[test]
@@ -147,11 +147,11 @@ fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
         trio.lanes[2].set_deleted_peers(deleted.iter().copied().collect());
         trio.run_for(10 * TIMEOUT);
         assert!(trio.lanes[2].is_suspended(SHARD));
-        assert_eq!(trio.lanes[2].shards[0].awaited, awaited.iter().copied().collect());
+        assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), awaited.iter().copied().collect());
     }
     trio.cuts = vec![(2, 3)];
     trio.run_until(10 * TIMEOUT, |trio| !trio.lanes[2].is_suspended(SHARD));
-    assert!(trio.lanes[2].shards[0].awaited.is_empty());
+    assert!(trio.lanes[2].shards[0].recovery.awaited().is_empty());
 }
 
 #[test]

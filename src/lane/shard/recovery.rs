@@ -1,0 +1,57 @@
+//! The state of a shard's [survey](crate::lane::peers::shard_survey) that the whole lane needs, also after its end.
+
+use core::time::Duration;
+
+use crate::raft::Raft;
+use crate::types::{NodeSet, Time};
+
+/// Time for which health reports show a possible loss. No event can rule the loss out.
+const LOSS_WARNING: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Default)]
+pub(crate) struct ShardRecovery {
+    is_suspended: bool,
+    awaited: NodeSet,
+    /// The end of the warning that the last committed entries may be lost.
+    possible_loss_until: Time,
+}
+
+impl ShardRecovery {
+    /// Returns whether the shard takes no message of the protocol.
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
+    /// Returns the nodes for whose answer a shard with a hole waits.
+    pub(crate) fn awaited(&self) -> NodeSet {
+        self.awaited
+    }
+
+    /// Returns whether the shard does not count in its group until peers have answered its survey.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.is_suspended || !self.awaited.is_empty()
+    }
+
+    pub(super) fn warns_of_loss(&self, now: Time) -> bool {
+        now < self.possible_loss_until
+    }
+
+    pub(crate) fn suspend(&mut self, raft: &mut Raft) {
+        assert!(!self.is_suspended, "only a start suspends a shard");
+        self.is_suspended = true;
+        raft.suspend();
+    }
+
+    /// Lets the shard take messages. Returns whether it was suspended.
+    pub(crate) fn resume(&mut self) -> bool {
+        core::mem::take(&mut self.is_suspended)
+    }
+
+    pub(crate) fn await_nodes(&mut self, nodes: NodeSet) {
+        self.awaited = nodes;
+    }
+
+    pub(crate) fn warn_of_loss(&mut self, now: Time) {
+        self.possible_loss_until = now.plus(LOSS_WARNING);
+    }
+}
