@@ -73,7 +73,9 @@ pub(super) fn poll<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, is_di
                 transfer_all(shards, cx, until, attempts + 1, is_disk_stalled);
             }
             let untransferred_shards = shards.iter().filter(|shard| shard.raft.role() == Role::Leader).count();
-            let can_transfer = |shard: &Shard| shard.raft.role() == Role::Leader && !shard.is_only_elector(cx);
+            let can_transfer = |shard: &Shard| {
+                shard.raft.role() == Role::Leader && !shard.raft.members().is_only_elector(cx.options.node)
+            };
             let is_transferred = !shards.iter().any(can_transfer);
             // After a stall, the outcomes of accepted submits may still come.
             let is_done = is_transferred && cx.log.is_flushed() && shards.iter().all(has_finished);

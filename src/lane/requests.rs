@@ -19,7 +19,7 @@ use crate::log::RecordClass;
 use crate::log::record::WRITER_SESSION;
 use crate::types::{Acks, ChangeStatus, ShardId, SharedBytes};
 use crate::wire;
-use crate::wire::client::{Outcome, Reply, Request, SubmitRequest};
+use crate::wire::client::{Outcome, Reply, Request, ShardStatus, SubmitRequest};
 
 #[derive(Default)]
 pub(super) struct Requests {
@@ -301,7 +301,7 @@ fn dispatch<P: Platform>(
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
         Request::Registry { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Registry)),
         Request::DroppedRecords { .. } => cx.clients.reply_with_body(client, number, &shard.stream.dropped().encode()),
-        Request::Status { request, .. } => shard.report_status(cx, client, request),
+        Request::Status { request, .. } => report_status(shard, cx, client, request),
         Request::Transfer { request, to, .. } => {
             let outcome = shard.transfer(cx, to);
             cx.clients.answer(client, request, outcome);
@@ -322,7 +322,7 @@ fn dispatch<P: Platform>(
         Request::Inbox { request, .. } => peers.relay.await_messages(&mut cx.clients, client, request),
         Request::Subscribe { request, .. } => shard.subscribe(cx, client, request, false),
         Request::SubscribeQuietly { request, .. } => shard.subscribe(cx, client, request, true),
-        Request::LaneStatus { request, .. } => shard.report_lane_status(cx, client, request),
+        Request::LaneStatus { request, .. } => report_lane_status(shard, cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Charter { request, change, .. } => shard.change_charter(cx, client, request, change),
         Request::Members { request, .. } => report_members(shard, cx, client, request),
@@ -357,6 +357,16 @@ fn answer_change<P: Platform>(
 /// Returns a writer's record as the shard appends it.
 fn as_numbered(submit: SubmitRequest<'_>) -> SubmitRequest<'_> {
     SubmitRequest { session: WRITER_SESSION, acks: Acks::Quorum, ..submit }
+}
+
+fn report_status<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    cx.clients.reply(client, &Reply::Status { request, status: shard.status(cx) });
+}
+
+/// Answers with the shard's status, and with the use of the log by all shards.
+fn report_lane_status<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..shard.status(cx) };
+    cx.clients.reply(client, &Reply::Status { request, status });
 }
 
 fn report_members<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {

@@ -425,7 +425,7 @@ impl<P: Platform> Lane<P> {
                 LogEvent::Damaged(error) => cx.observer.log_damaged(&error),
                 LogEvent::Repair(note) => {
                     cx.observer.log_repair(&note);
-                    super::shard::adopt_repaired_members(shards, cx);
+                    super::shard::members::adopt_repaired_members(shards, cx);
                 }
                 LogEvent::NoSpace(error) => cx.observer.disk_space_changed(Some(&error)),
                 LogEvent::SpaceFreed => cx.observer.disk_space_changed(None),

@@ -19,6 +19,7 @@ use crate::lane::context::backlogs::{CatchUps, Queued, ROUND_BYTES, ROUND_BYTES_
 use crate::lane::context::outbox::Pass;
 use crate::lane::context::window::WindowUser;
 use crate::lane::shard::Shard;
+use crate::lane::shard::backlog::awaits_followers;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::raft::Intake;
 use crate::types::{NodeId, Time};
@@ -210,7 +211,7 @@ fn survey<P: Platform>(shards: &[Shard], cx: &mut Context<P>, slot: usize) -> Op
         });
         if shard.raft.needs_follower(peer.id, *lagging, cx.now) {
             is_needed = true;
-            is_awaited |= shard.awaits_followers();
+            is_awaited |= awaits_followers(&shard.raft);
         }
     }
     let Some(&oldest) = queue.iter().min_by_key(|queued| queued.offset) else {

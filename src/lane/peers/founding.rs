@@ -20,7 +20,8 @@ use crate::lane::context::clients::{ClientRef, Clients};
 use crate::lane::shard::Shard;
 use crate::lane::shard::noop::draw;
 use crate::limits::ENTRY_BYTES_MAX;
-use crate::raft::{Message, Role};
+use crate::log::OVERDUE_TICKS;
+use crate::raft::{Message, Raft, Role};
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId, Term};
 use crate::wire::client::encode_founding;
 use crate::wire::founding::FoundingNote;
@@ -49,11 +50,13 @@ impl FoundingSearch {
             return;
         }
         let first = shards.first().filter(|shard| shard.id == ShardId(0));
-        let entry = first.filter(|_| self.known.is_none()).map_or(FirstEntry::Pending, |it| it.first_entry(cx));
+        let entry = first.filter(|_| self.known.is_none()).map_or(FirstEntry::Pending, |it| first_entry(&it.raft, cx));
         let found = match entry {
             FirstEntry::Names(founding) => Some(founding),
             FirstEntry::Unknown if !cx.options.peers.iter().all(|peer| self.ever_unnamed.contains(*peer)) => None,
-            FirstEntry::Unnamed | FirstEntry::Unknown => first.and_then(|shard| shard.draw_founding(cx, self.unnamed)),
+            FirstEntry::Unnamed | FirstEntry::Unknown => {
+                first.and_then(|shard| draw_founding(&shard.raft, cx, self.unnamed))
+            }
             FirstEntry::Pending => None,
         };
         let (origin, has_entries) = cx.with_founding(|state| {
@@ -151,35 +154,34 @@ fn has_entries(shards: &[Shard]) -> bool {
     shards.iter().any(|shard| shard.raft.last().index > Index::ZERO)
 }
 
-impl Shard {
-    fn first_entry<P: Platform>(&self, cx: &mut Context<P>) -> FirstEntry {
-        let index = match cx.with_founding(|state| state.saved.restored) {
-            Some(RestoredStart { entry, .. }) => entry,
-            // A node that joins cannot know whether the entry is from a backup, and so from another founding.
-            None if cx.options.store_tag != 0 => return FirstEntry::Unknown,
-            None => Index(1),
-        };
-        if self.raft.before().index >= index {
-            return FirstEntry::Unknown;
-        }
-        if self.raft.commit() < index {
-            return FirstEntry::Pending;
-        }
-        if let Some(header) = cx.log.entries().peek(self.id, index) {
-            return FoundingId::new(header.session).map_or(FirstEntry::Unnamed, FirstEntry::Names);
-        }
-        if self.is_repair_overdue(cx, index, false) {
-            return FirstEntry::Unknown;
-        }
-        cx.log.span(self.id, index, ENTRY_BYTES_MAX);
-        FirstEntry::Pending
+/// Reads the first entry of shard 0.
+fn first_entry<P: Platform>(raft: &Raft, cx: &mut Context<P>) -> FirstEntry {
+    let index = match cx.with_founding(|state| state.saved.restored) {
+        Some(RestoredStart { entry, .. }) => entry,
+        // A node that joins cannot know whether the entry is from a backup, and so from another founding.
+        None if cx.options.store_tag != 0 => return FirstEntry::Unknown,
+        None => Index(1),
+    };
+    if raft.before().index >= index {
+        return FirstEntry::Unknown;
     }
+    if raft.commit() < index {
+        return FirstEntry::Pending;
+    }
+    if let Some(header) = cx.log.entries().peek(ShardId(0), index) {
+        return FoundingId::new(header.session).map_or(FirstEntry::Unnamed, FirstEntry::Names);
+    }
+    if cx.log.entries().unreadable_ticks(ShardId(0), index).is_some_and(|ticks| ticks >= OVERDUE_TICKS) {
+        return FirstEntry::Unknown;
+    }
+    cx.log.span(ShardId(0), index, ENTRY_BYTES_MAX);
+    FirstEntry::Pending
+}
 
-    /// As leader, draws an id if no voter has one.
-    fn draw_founding<P: Platform>(&self, cx: &Context<P>, (term, unnamed): (Term, NodeSet)) -> Option<FoundingId> {
-        let others = self.raft.members().voters.without(cx.options.node);
-        let is_unanimous = others.is_empty() || term == self.raft.term() && others.difference(unnamed).is_empty();
-        let may_draw = self.raft.role() == Role::Leader && self.raft.are_members_settled() && is_unanimous;
-        FoundingId::new(draw(cx.options.seed, self.raft.term())).filter(|_| may_draw)
-    }
+/// As leader of shard 0, draws an id if no voter has one.
+fn draw_founding<P: Platform>(raft: &Raft, cx: &Context<P>, (term, unnamed): (Term, NodeSet)) -> Option<FoundingId> {
+    let others = raft.members().voters.without(cx.options.node);
+    let is_unanimous = others.is_empty() || term == raft.term() && others.difference(unnamed).is_empty();
+    let may_draw = raft.role() == Role::Leader && raft.are_members_settled() && is_unanimous;
+    FoundingId::new(draw(cx.options.seed, raft.term())).filter(|_| may_draw)
 }

@@ -24,9 +24,11 @@ struct PeerLifeline {
 }
 
 impl PeerLifelines {
-    /// Whether the peer holds a lifeline, so that the end of its process would be reported.
-    pub(crate) fn is_held_by(&self, peer: NodeId) -> bool {
-        self.0.iter().any(|lifeline| lifeline.peer == peer)
+    /// Returns the input for a shard when the peer's system has closed a link. A leader with an open lifeline lives,
+    /// and keeps its role.
+    pub(crate) fn on_link_closed(&self, peer: NodeId, leader: Option<NodeId>) -> Option<Input> {
+        let is_held = self.0.iter().any(|lifeline| lifeline.peer == peer);
+        (leader != Some(peer) || !is_held).then_some(Input::PeerDown(peer))
     }
 
     fn open(&mut self, id: ClientId, peer: NodeId, run: u64) {
@@ -65,14 +67,5 @@ impl PeerLifelines {
             }
         }
         Flow::Continue
-    }
-}
-
-impl Shard {
-    /// Handles a link that the peer's system has closed. A leader with an open lifeline lives, and keeps its role.
-    pub(crate) fn on_link_closed<P: Platform>(&mut self, cx: &mut Context<P>, lifelines: &PeerLifelines, peer: NodeId) {
-        if self.raft.leader() != Some(peer) || !lifelines.is_held_by(peer) {
-            self.step(cx, Input::PeerDown(peer), &[]);
-        }
     }
 }

@@ -68,7 +68,9 @@ impl Peers {
                 engines::on_link(cx, peer, false);
                 self.level.on_link(peer);
                 for shard in shards.iter_mut().filter(|_| by_peer) {
-                    shard.on_link_closed(cx, &self.lifelines, peer);
+                    if let Some(input) = self.lifelines.on_link_closed(peer, shard.raft.leader()) {
+                        shard.step(cx, input, &[]);
+                    }
                     shard.balance.on_peer_ended(&shard.raft, cx.now, peer);
                 }
             }

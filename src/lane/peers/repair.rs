@@ -12,7 +12,8 @@ use super::survey::Surveys;
 use super::{catch_up, survey};
 use crate::lane::context::Context;
 use crate::lane::events::Impairment;
-use crate::lane::shard::{Shard, adopt_repaired_members, position_of};
+use crate::lane::shard::members::adopt_repaired_members;
+use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::{LogEvent, OVERDUE_TICKS, ShardDamage};
@@ -229,7 +230,7 @@ impl Shard {
         let is_stuck = commit == state.commit && commit < self.raft.last().index;
         state.commit = commit;
         state.stuck_ticks = if is_stuck { state.stuck_ticks + 1 } else { 0 };
-        if state.stuck_ticks >= STUCK_TICKS && !self.is_only_elector(cx) {
+        if state.stuck_ticks >= STUCK_TICKS && !self.raft.members().is_only_elector(cx.options.node) {
             cx.observer.leadership_released(self.id, None, Impairment::LogDamaged);
             self.step(cx, Input::StepDown, &[]);
             self.raft.abstain_until(cx.now.plus(ABSTAIN_TIMEOUTS * cx.options.election_timeout));

@@ -1,10 +1,10 @@
 //! Decides the class of a submit, and whether a leader accepts that class now.
 
-use super::Shard;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::log::record::{STATE_MARKER_BYTES, STATE_SESSION};
 use crate::log::{NoRoom, RecordClass};
+use crate::raft::Raft;
 use crate::wire::client::{BusyReason, Outcome, SNAPSHOT_SERIAL, SubmitRequest};
 
 impl<P: Platform> Context<P> {
@@ -35,31 +35,30 @@ impl<P: Platform> Context<P> {
         }
         self.log.room_for_class(Some(submit.shard), class, submit.payload.len())
     }
-}
 
-impl Shard {
     /// Returns the reason to reject a submit of this class, apart from room.
     ///
     /// The timestamp of a state's part is the first index that its client has not read, or 0. The part is accepted only
     /// if the client has read all other parts. So only one of the copies that store at once gets its part appended.
     #[inline]
-    pub(super) fn class_rejection<P: Platform>(
+    pub(super) fn class_rejection(
         &self,
-        cx: &Context<P>,
+        raft: &Raft,
         class: RecordClass,
         submit: &SubmitRequest<'_>,
     ) -> Option<Outcome> {
-        if cx.admission.misses_machine && class == RecordClass::Record && cx.log.exceeds_share(self.id) {
+        let shard = submit.shard;
+        if self.admission.misses_machine && class == RecordClass::Record && self.log.exceeds_share(shard) {
             return Some(Outcome::Busy(BusyReason::Room));
         }
-        if cx.is_reserved(self.id) && class != RecordClass::Snapshot && self.raft.needs_spent_follower(cx.now) {
+        if self.is_reserved(shard) && class != RecordClass::Snapshot && raft.needs_spent_follower(self.now) {
             return Some(Outcome::LogFull);
         }
         if !matches!(class, RecordClass::StatePart { .. }) {
             return None;
         }
         let unread = submit.timestamp.0;
-        (unread > 0 && cx.log.shard(self.id).last_state_part().0 >= unread)
+        (unread > 0 && self.log.shard(shard).last_state_part().0 >= unread)
             .then_some(Outcome::Busy(BusyReason::Earlier))
     }
 }

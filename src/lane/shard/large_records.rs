@@ -1,6 +1,7 @@
 //! Records that are longer than an entry. Their parts are collected first. Then they are appended one entry after
 //! another, with no other entry of the shard between them. [`crate::lane::context::assembly`] decides their turns.
 
+use super::members::has_open_change;
 use super::{Shard, entry_of, position_of};
 use crate::io::ClientTransport as _;
 use crate::lane::Platform;
@@ -112,7 +113,7 @@ pub(crate) fn continue_append<P: Platform>(shards: &mut [Shard], cx: &mut Contex
             if shard.large_record.is_some() {
                 return appended;
             }
-            if shard.has_open_change(cx) {
+            if has_open_change(&shard.raft, cx) {
                 shard.append_next_members(cx);
             }
             appended + 1

@@ -7,7 +7,7 @@ use crate::lane::{Observer, Platform};
 use crate::log::record::RecordKind;
 use crate::log::{NamedMembers, NewEntry, record};
 use crate::raft::succession::HandoverReason;
-use crate::raft::{ChangeError, Decision, Role};
+use crate::raft::{ChangeError, Decision, Raft, Role};
 use crate::types::{ChangeStatus, Index, MemberChange, Members, NodeSet, Refusal};
 use crate::wire::client::{BusyReason, Outcome, ShardMembers};
 
@@ -99,18 +99,10 @@ impl Shard {
 
     /// As leader, takes the next step of a change. Called at each tick.
     pub(crate) fn continue_change<P: Platform>(&mut self, cx: &mut Context<P>) {
-        if self.has_open_change(cx) && !self.append_next_members(cx) && self.raft.must_leave() {
+        if has_open_change(&self.raft, cx) && !self.append_next_members(cx) && self.raft.must_leave() {
             let attempts = self.duties.count_attempt();
             self.hand_over(cx, HandoverReason::Leaving, attempts);
         }
-    }
-
-    /// Returns whether the members may need another step from this node.
-    pub(super) fn has_open_change<P: Platform>(&self, cx: &Context<P>) -> bool {
-        let members = self.raft.members();
-        let is_complete = !members.is_changing() && members.learners.is_empty();
-        let is_settled = is_complete && members.voters.contains(cx.options.node);
-        !is_settled && !cx.drain.is_requested()
     }
 
     /// As leader, tries to append the next members of a change. Returns whether such members are due.
@@ -160,4 +152,12 @@ pub(in crate::lane) fn adopt_repaired_members<P: Platform>(shards: &mut [Shard],
             shard.update_members(cx);
         }
     }
+}
+
+/// Returns whether the members may need another step from this node.
+pub(super) fn has_open_change<P: Platform>(raft: &Raft, cx: &Context<P>) -> bool {
+    let members = raft.members();
+    let is_complete = !members.is_changing() && members.learners.is_empty();
+    let is_settled = is_complete && members.voters.contains(cx.options.node);
+    !is_settled && !cx.drain.is_requested()
 }

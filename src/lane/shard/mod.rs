@@ -9,7 +9,7 @@
 //! ```
 //! Records longer than an entry come in parts: see [`self::large_records`].
 
-mod backlog;
+pub(super) mod backlog;
 mod balance;
 pub(super) mod charter;
 mod class;
@@ -19,7 +19,7 @@ mod follower;
 mod handover;
 mod keeping;
 pub(super) mod large_records;
-mod members;
+pub(super) mod members;
 pub(super) mod noop;
 mod numbered;
 mod pending;
@@ -38,7 +38,6 @@ use self::balance::LeaderBalance;
 use self::charter::ShardKeeper;
 use self::charter::releases::ShardReleases;
 use self::duties::{LeaderDuties, lacks_sound_log};
-pub(super) use self::members::adopt_repaired_members;
 use self::noop::number_of_noop;
 use self::pending::PendingCommits;
 use self::reads::Reads;
@@ -152,7 +151,7 @@ impl Shard {
         {
             return self.on_obstacle(cx, client, request, Stamp::new(epoch, timestamp), obstacle);
         }
-        let accepted = match rejection.or_else(|| self.class_rejection(cx, class, submit)) {
+        let accepted = match rejection.or_else(|| cx.class_rejection(&self.raft, class, submit)) {
             Some(rejection) => Err(rejection),
             None => match cx.room_for_record(class, submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
@@ -264,7 +263,9 @@ impl Shard {
         }
         self.wake(cx);
         for follower in self.send_entries(cx, None).held.iter() {
-            self.catch_up(cx, follower);
+            if let Some(pass) = cx.pass_or_queue(self.id, self.position, &self.raft, follower) {
+                self.send_entries(cx, Some(pass));
+            }
         }
     }
 
@@ -333,22 +334,10 @@ impl Shard {
             cx.observer.follower_lost_entries(self.id, lost);
         }
         if let Some(peer) = cx.effects.contradicting.take() {
-            self.report_contradiction(cx, peer);
+            report_contradiction(self.id, &self.raft, cx, peer);
         }
         if let Some(change) = cx.effects.change.take() {
             self.on_role_change(cx, change);
-        }
-    }
-
-    /// Reports a message that the protocol has dropped. A leader repeats its appends, so a loss is reported only once.
-    #[cold]
-    fn report_contradiction<P: Platform>(&self, cx: &mut Context<P>, peer: NodeId) {
-        let shard = self.id;
-        if let Some(loss) = cx.effects.lost_commit.take() {
-            cx.observer.committed_entries_lost(shard, loss);
-        } else if self.raft.lost_commit().is_none_or(|loss| loss.leader != peer) {
-            cx.observer
-                .malformed_frame(peer, &format_args!("it contradicts committed entries or the term of shard {shard}"));
         }
     }
 
@@ -462,11 +451,6 @@ impl Shard {
         answered
     }
 
-    /// Whether no other node can lead the shard.
-    pub(super) fn is_only_elector<P: Platform>(&self, cx: &Context<P>) -> bool {
-        self.raft.members().is_only_elector(cx.options.node)
-    }
-
     pub(super) fn pending_submits(&self) -> usize {
         self.pending.len() + self.writer.held_refusals()
     }
@@ -494,6 +478,17 @@ impl Shard {
             elections: self.elections,
             log_used_permille: cx.log_used_permille(self.id, self.is_left_to_engine(cx)),
         }
+    }
+}
+
+/// Reports a message that the protocol has dropped. A leader repeats its appends, so a loss is reported only once.
+#[cold]
+fn report_contradiction<P: Platform>(shard: ShardId, raft: &Raft, cx: &mut Context<P>, peer: NodeId) {
+    if let Some(loss) = cx.effects.lost_commit.take() {
+        cx.observer.committed_entries_lost(shard, loss);
+    } else if raft.lost_commit().is_none_or(|loss| loss.leader != peer) {
+        cx.observer
+            .malformed_frame(peer, &format_args!("it contradicts committed entries or the term of shard {shard}"));
     }
 }
 

@@ -5,24 +5,13 @@ use super::duties::lacks_sound_log;
 use crate::io::Disk as _;
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::clients::ClientRef;
 use crate::limits::{BLOCK_BYTES_MAX, LOG_FORMAT_VERSION};
 use crate::log::{NoRoom, RecordClass};
 use crate::raft::Fitness;
-use crate::types::NodeSet;
-use crate::wire::client::{HealthReport, Reply, ShardStatus, Symptom};
+use crate::types::{NodeSet, ShardId};
+use crate::wire::client::{HealthReport, Symptom};
 
 impl Shard {
-    fn report_room<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
-        // A log that has room for less than a block accepts at most one more write.
-        let room = cx.log.room_for_class(Some(self.id), RecordClass::Record, BLOCK_BYTES_MAX);
-        let is_refused = room == Err(NoRoom::Full) || cx.is_short_of_room(Some(self.id));
-        let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
-        report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
-        // A missing directory delays a segment just as a full filesystem does.
-        report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.has_lost_files());
-    }
-
     /// Returns this node's observations about the shard. Allocates nothing.
     pub(crate) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
         let Shard { raft, commit_samples: samples, .. } = self;
@@ -65,7 +54,7 @@ impl Shard {
                 }
             }
         }
-        self.report_room(cx, &mut report);
+        report_room(self.id, cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
         report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
@@ -95,14 +84,14 @@ impl Shard {
         report.note(Symptom::CommitStalled, samples.is_stalled(raft));
         report
     }
+}
 
-    pub(crate) fn report_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
-        cx.clients.reply(client, &Reply::Status { request, status: self.status(cx) });
-    }
-
-    /// Answers with the shard's status, and with the use of the log by all shards.
-    pub(crate) fn report_lane_status<P: Platform>(&self, cx: &mut Context<P>, client: ClientRef, request: u64) {
-        let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..self.status(cx) };
-        cx.clients.reply(client, &Reply::Status { request, status });
-    }
+fn report_room<P: Platform>(shard: ShardId, cx: &Context<P>, report: &mut HealthReport) {
+    // A log that has room for less than a block accepts at most one more write.
+    let room = cx.log.room_for_class(Some(shard), RecordClass::Record, BLOCK_BYTES_MAX);
+    let is_refused = room == Err(NoRoom::Full) || cx.is_short_of_room(Some(shard));
+    let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
+    report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
+    // A missing directory delays a segment just as a full filesystem does.
+    report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.has_lost_files());
 }

@@ -1,21 +1,20 @@
-//! Reads of the committed log, on any replica. Records are sent directly from the log's memory.
+//! Serves reads of the committed log. Records are sent directly from the log's memory.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::Shard;
+use super::{IndexAsker, LogRead, ReadContent, ReadIndexRequest, Reads};
 use crate::io::ClientTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
 use crate::lane::context::clients::{ClientRef, Clients, has_share};
-use crate::lane::context::engines::EngineWatch;
 use crate::lane::context::streams::last_dropped;
+use crate::lane::shard::Shard;
 use crate::limits::{
     APPEND_BYTES_MAX, ENTRY_BYTES_MAX, READ_INDEXES_WAITING_MAX, READS_WAITING_MAX, RECORD_ALIGN_BYTES,
 };
 use crate::log::OVERDUE_TICKS;
-use crate::raft::{Input, ReadId, Span};
-use crate::types::{Index, NodeId};
+use crate::raft::{Input, Span};
+use crate::types::{Index, NodeSet, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 use crate::wire::client::{BusyReason, Outcome, Reply, UNMATCHED_REQUEST, encode_latencies};
 use crate::wire::frame::{FrameKind, encode_head};
@@ -28,143 +27,6 @@ const FEW_REQUESTS: usize = 8;
 
 /// Ticks after which a client that cannot read from another node gets an error, if all members are connected.
 const ATTACHED_TICKS: u32 = 10;
-
-#[derive(Default)]
-pub(crate) struct Reads {
-    /// Reads that can be answered as soon as the disk and their client are ready.
-    ready: Vec<LogRead>,
-    awaiting_commit: Vec<LogRead>,
-    /// Requests for the index of a linearizable read.
-    indexes: VecDeque<ReadIndexRequest>,
-    /// All entries of the log before this index are later parts of a dropped record.
-    whole_from: Index,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogRead {
-    pub(crate) client: ClientRef,
-    pub(crate) request: u64,
-    pub(crate) from: Index,
-    pub(crate) bytes_max: usize,
-    /// Whether to wait for a record if there is none.
-    pub(crate) wait: bool,
-    pub(crate) content: ReadContent,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadContent {
-    Records,
-    /// The shard's base.
-    Base,
-    /// The client addresses of the members.
-    Addresses,
-    /// The latencies of the lane.
-    Latencies,
-    /// The shard's health.
-    Health,
-    /// The registry of the engine's streams.
-    Registry,
-}
-
-/// A request for a read index, with its id in the protocol.
-#[derive(Clone, Copy, Debug)]
-struct ReadIndexRequest {
-    id: ReadId,
-    asker: IndexAsker,
-}
-
-/// The receiver of a read index.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum IndexAsker {
-    Client {
-        client: ClientRef,
-        request: u64,
-    },
-    /// The engine beside this node.
-    Engine {
-        client: ClientRef,
-        request: u64,
-        token: u64,
-    },
-    /// The engine beside a peer.
-    Peer {
-        peer: NodeId,
-        token: u64,
-    },
-}
-
-impl IndexAsker {
-    /// Answers with the index, or says that `leader` leads instead of this node.
-    fn answer(self, index: Option<Index>, leader: Option<NodeId>, clients: &mut Clients, engines: &mut EngineWatch) {
-        match self {
-            IndexAsker::Client { client, request } => {
-                clients.remove_request(client);
-                match index {
-                    Some(index) => clients.reply(client, &Reply::ReadIndex { request, index }),
-                    None => clients.answer(client, request, Outcome::NotLeader { leader }),
-                }
-            }
-            IndexAsker::Engine { client, request, token } => {
-                clients.reply(client, &Reply::confirmation(request, token, index));
-            }
-            IndexAsker::Peer { peer, token } => engines.answer_peer(peer, token, index),
-        }
-    }
-}
-
-impl LogRead {
-    /// A read of everything that `content` has.
-    pub(crate) fn whole(client: ClientRef, request: u64, content: ReadContent) -> LogRead {
-        LogRead { client, request, from: Index::ZERO, bytes_max: 0, wait: false, content }
-    }
-}
-
-impl Reads {
-    pub(crate) fn len(&self) -> usize {
-        self.ready.len() + self.awaiting_commit.len() + self.indexes.len()
-    }
-
-    /// Whether a read waits for the disk, or for its client to take earlier replies.
-    pub(crate) fn has_ready(&self) -> bool {
-        !self.ready.is_empty()
-    }
-
-    /// Drops all reads of the log without an answer. Their clients retry on other nodes.
-    pub(crate) fn clear(&mut self) {
-        self.ready.clear();
-        self.awaiting_commit.clear();
-    }
-
-    /// Drops the log reads of a disconnected client.
-    pub(crate) fn remove_client(&mut self, client: Option<ClientRef>) {
-        self.ready.retain(|read| Some(read.client) != client);
-        self.awaiting_commit.retain(|read| Some(read.client) != client);
-    }
-
-    /// Answers the read index requests that the protocol has decided, mostly in order, so the search is short.
-    #[inline]
-    pub(crate) fn answer_indexes<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
-        if !cx.effects.reads_ready.is_empty() || !cx.effects.reads_rejected.is_empty() {
-            self.answer_decided_indexes(cx, leader);
-        }
-    }
-
-    #[inline(never)]
-    fn answer_decided_indexes<P: Platform>(&mut self, cx: &mut Context<P>, leader: Option<NodeId>) {
-        let Context { effects, clients, engines, .. } = cx;
-        for (id, index) in effects.reads_ready.drain(..) {
-            self.take_index_request(id).asker.answer(Some(index), leader, clients, engines);
-        }
-        for id in effects.reads_rejected.drain(..) {
-            self.take_index_request(id).asker.answer(None, leader, clients, engines);
-        }
-    }
-
-    fn take_index_request(&mut self, id: ReadId) -> ReadIndexRequest {
-        let place = self.indexes.iter().position(|request| request.id == id);
-        place.and_then(|place| self.indexes.remove(place)).expect("the protocol answers each request once")
-    }
-}
 
 impl Shard {
     /// Requests an index for a linearizable read from the protocol.
@@ -207,7 +69,8 @@ impl Shard {
         let Reads { ready, awaiting_commit, .. } = &mut self.reads;
         ready.extend(awaiting_commit.extract_if(.., |read| read.from <= self.pending.applied()));
         let mut served = [None; READS_PER_TURN];
-        let (mut count, mut next) = (0, 0);
+        let mut count = 0;
+        let mut next = 0;
         while next < self.reads.ready.len() && count < READS_PER_TURN {
             let read = self.reads.ready[next];
             if served.contains(&Some(read.client)) {
@@ -229,58 +92,6 @@ impl Shard {
         count
     }
 
-    /// Answers a read of dropped records with the index of the next whole record, because the log may begin inside a
-    /// record. Returns false while that search waits for the disk.
-    #[cold]
-    fn answer_dropped<P: Platform>(&mut self, cx: &mut Context<P>, read: LogRead) -> bool {
-        let first = &mut self.reads.whole_from;
-        *first = cx.log.first(self.id).max(*first);
-        let is_found = cx.log.fetcher().raise_to_record_start(self.id, first, self.pending.applied());
-        if is_found {
-            cx.clients.answer(read.client, read.request, Outcome::Compacted { first: *first });
-        }
-        is_found
-    }
-
-    /// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.
-    #[cold]
-    pub(crate) fn answer_unreadable<P: Platform>(
-        &self,
-        cx: &mut Context<P>,
-        read: LogRead,
-        transport: &P::ClientTransport,
-    ) -> bool {
-        let is_attached = cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
-        if is_attached {
-            // The entry counts as needed, because the client can only turn to another node if that node leads.
-            cx.log.span(self.id, read.from, ENTRY_BYTES_MAX);
-        }
-        let is_overdue = self.is_repair_overdue(cx, read.from, is_attached);
-        if is_overdue {
-            let is_engine = is_attached && cx.is_stream(self.id) && !cx.clients.is_gateway(read.client);
-            let is_saved = cx.streams.as_ref().is_some_and(|streams| streams.table.saved(self.id) >= read.from);
-            // The peers may have dropped the entry. An engine then continues from the checkpoint that covers it.
-            let outcome = if is_engine && is_saved {
-                Outcome::Compacted { first: read.from.next() }
-            } else {
-                Outcome::Busy(BusyReason::Damaged)
-            };
-            cx.clients.answer(read.client, read.request, outcome);
-        }
-        is_overdue
-    }
-
-    /// Returns whether a read of this entry should fail, because it has waited too long for a repair. An attached
-    /// client cannot turn to another node, so it waits as long as a member that is away may have a copy.
-    pub(crate) fn is_repair_overdue<P: Platform>(&self, cx: &Context<P>, index: Index, is_attached: bool) -> bool {
-        let Some(ticks) = cx.log.entries().unreadable_ticks(self.id, index) else { return false };
-        if !is_attached {
-            return ticks >= OVERDUE_TICKS;
-        }
-        let others = self.raft.members().all().without(cx.options.node);
-        ticks >= ATTACHED_TICKS && others.iter().all(|node| cx.connected_peers.store_tag(node).is_some())
-    }
-
     /// Answers a request for the members' addresses. With [`UNMATCHED_REQUEST`], the client also gets later lists.
     pub(crate) fn report_addresses<P: Platform>(&mut self, cx: &mut Context<P>, client: ClientRef, request: u64) {
         if let Some(slot) = cx.clients.slot(client) {
@@ -299,7 +110,8 @@ fn serve_read<P: Platform>(
     transport: &mut P::ClientTransport,
 ) -> bool {
     let LogRead { client, request, from, bytes_max, wait, content } = read;
-    let (shard, commit) = (source.id, source.pending.applied());
+    let shard = source.id;
+    let commit = source.pending.applied();
     let first = cx.log.first(shard);
     let whole = Reply::Records { request, next: first, commit, records: &[] };
     match content {
@@ -324,7 +136,7 @@ fn serve_read<P: Platform>(
         ReadContent::Registry => return send_registry(cx, source, read, transport),
     }
     if from < first && misses_records(cx, source, read, transport) {
-        return source.answer_dropped(cx, read);
+        return source.reads.answer_dropped(cx, shard, commit, read);
     }
     // The client reads on from there. No record is missing.
     let is_skipping = from < first;
@@ -336,7 +148,7 @@ fn serve_read<P: Platform>(
         return is_answered;
     }
     if cx.log.entries().is_unreadable(shard, from) {
-        return source.answer_unreadable(cx, read, transport);
+        return answer_unreadable(cx, shard, source.raft.members().all(), read, transport);
     }
     // A client that does not take its replies gets no more of them.
     let room = cx.clients.id(client).map_or(0, |client| transport.send_capacity(client));
@@ -358,6 +170,39 @@ fn serve_read<P: Platform>(
         cx.outbox.return_pieces(pieces);
     }
     true
+}
+
+/// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.
+#[cold]
+fn answer_unreadable<P: Platform>(
+    cx: &mut Context<P>,
+    shard: ShardId,
+    members: NodeSet,
+    read: LogRead,
+    transport: &P::ClientTransport,
+) -> bool {
+    let is_attached = cx.clients.id(read.client).is_some_and(|id| transport.is_attached(id));
+    if is_attached {
+        // The entry counts as needed, because the client can only turn to another node if that node leads.
+        cx.log.span(shard, read.from, ENTRY_BYTES_MAX);
+    }
+    let is_overdue = cx.log.entries().unreadable_ticks(shard, read.from).is_some_and(|ticks| {
+        // An attached client cannot turn to another node, so it waits as long as a member that is away may have a copy.
+        let away = members.without(cx.options.node).difference(cx.connected_peers.connected());
+        if is_attached { ticks >= ATTACHED_TICKS && away.is_empty() } else { ticks >= OVERDUE_TICKS }
+    });
+    if is_overdue {
+        let is_engine = is_attached && cx.is_stream(shard) && !cx.clients.is_gateway(read.client);
+        let is_saved = cx.streams.as_ref().is_some_and(|streams| streams.table.saved(shard) >= read.from);
+        // The peers may have dropped the entry. An engine then continues from the checkpoint that covers it.
+        let outcome = if is_engine && is_saved {
+            Outcome::Compacted { first: read.from.next() }
+        } else {
+            Outcome::Busy(BusyReason::Damaged)
+        };
+        cx.clients.answer(read.client, read.request, outcome);
+    }
+    is_overdue
 }
 
 /// Returns whether a read from before the log's first entry would skip records that its client needs.
