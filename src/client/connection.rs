@@ -20,7 +20,7 @@ use crate::types::{LaneId, NodeId};
 use crate::wire::DecodeError;
 use crate::wire::client::Request;
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
-use crate::wire::hello::{Greeting, Hello, Welcome};
+use crate::wire::hello::{Greeting, Hello, HelloError, NODE_WIRE_MIN, Welcome};
 use crate::wire::seal::FrameKeys;
 
 /// No further submit is split into frames while more bytes than this wait to be written.
@@ -255,10 +255,9 @@ impl NodeConnection {
                 Ok(true)
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(false),
-            // Earlier releases state no reason.
             _ if self.keys.is_some() && self.state == ConnectionState::Greeting => Err(io::Error::other(
-                "the node closed the connection after the TLS handshake. It rejects a certificate without a role in \
-                 `security.roles`, and any client at its port for peers; its log says which",
+                "the node closed the connection after the TLS handshake. Check that this is its address for clients, \
+                 and not for peers; its log has the reason",
             )),
             Ok(0) => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the node closed the connection")),
             Err(error) => Err(error),
@@ -326,13 +325,18 @@ impl AsFd for NodeConnection {
 
 /// Checks a node's greeting. Returns the reason if the connection cannot be used.
 pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Result<Welcome, ConnectionEnd> {
-    use crate::wire::hello::HelloError;
     let text = match Greeting::decode(frame).map_err(|malformed| malformed.to_string())? {
         Greeting::Welcome(welcome) if welcome.node != expected && expected != super::discovery::UNKNOWN_NODE => {
             format!("node {} answers there; correct the members' addresses", welcome.node)
         }
         Greeting::Welcome(welcome) if welcome.lane != lane || welcome.lanes == 0 || welcome.shards == 0 => {
             format!("lane {} of {} answers where lane {lane} was expected", welcome.lane, welcome.lanes)
+        }
+        Greeting::Welcome(welcome) if welcome.extensions.versions.wire_max < NODE_WIRE_MIN => {
+            let found = welcome.extensions.versions.wire_max;
+            format!(
+                "it has wire version {found}, and this client needs {NODE_WIRE_MIN}; upgrade that node to 0.1.3 first"
+            )
         }
         Greeting::Welcome(welcome) => return Ok(welcome),
         Greeting::Reject(HelloError::Cluster { .. }) => {

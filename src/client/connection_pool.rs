@@ -65,12 +65,6 @@ impl ConnectionSlot {
     pub(super) fn is_ready(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| connection.state == ConnectionState::Ready)
     }
-
-    /// Whether the node knows the terms in submits.
-    pub(super) fn knows_terms(&self) -> bool {
-        let common = self.versions.and_then(|versions| Versions::OWN.common_wire(&versions));
-        common >= Some(wire::ADDRESSES_AND_TERMS_SINCE)
-    }
 }
 
 impl RequestSink for Vec<ConnectionSlot> {
@@ -400,27 +394,15 @@ impl Client {
         self.view.lock().addresses(slot.member).on_attempt(&slot.address, true);
         slot.versions = Some(extensions.versions);
         slot.node = Some(welcome.node);
-        let knows_addresses = slot.knows_terms();
         let Some(connection) = slot.connection.as_mut() else { return Ok(()) };
         connection.state = ConnectionState::Ready;
-        self.submitter.on_connected(at, knows_addresses);
-        if extensions.versions.wire_max >= wire::LEADERSHIP_SINCE {
-            self.submitter.enable_watches(at);
-        }
-        if extensions.versions.wire_max >= wire::WRITERS_SINCE {
-            self.submitter.enable_writers(at);
-        }
-        if extensions.versions.wire_max >= wire::CHAINS_AND_ROUNDING_SINCE {
-            self.submitter.enable_chains(at);
-        }
-        if knows_addresses {
-            // Shard i belongs to lane i.
-            let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(lane.0.into()));
-            connection.push(&wire::Request::Addresses { request, shard }, &[]);
-            // A node that states its shape knows this request, and answers once its cluster has been founded.
-            if extensions.shape != 0 && extensions.origin.settled().founding.is_none() {
-                connection.push(&wire::Request::Founding { request: FOUNDING_REQUEST, shard }, &[]);
-            }
+        self.submitter.on_connected(at);
+        // Shard i belongs to lane i.
+        let (request, shard) = (wire::UNMATCHED_REQUEST, ShardId(lane.0.into()));
+        connection.push(&wire::Request::Addresses { request, shard }, &[]);
+        // The node answers once its cluster has been founded.
+        if extensions.origin.settled().founding.is_none() {
+            connection.push(&wire::Request::Founding { request: FOUNDING_REQUEST, shard }, &[]);
         }
         Ok(())
     }

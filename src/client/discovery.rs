@@ -53,10 +53,9 @@ impl ClientOptions {
 }
 
 impl Client {
-    /// Waits until a node has reported the members, if a connected node can do that.
+    /// Waits until a node has reported the members.
     pub(super) fn await_addresses(&mut self, until: Instant) {
-        let has_asked = self.slots.iter().any(|slot| slot.knows_terms());
-        while has_asked && !self.has_learnt_addresses && Instant::now() < until {
+        while !self.has_learnt_addresses && Instant::now() < until {
             self.write_all(Instant::now());
             self.poll_io(until.min(Instant::now() + RETRY_PAUSE));
         }

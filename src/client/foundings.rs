@@ -11,7 +11,7 @@ const FOUNDING_PAUSE: Duration = Duration::from_millis(5);
 
 impl Client {
     /// Returns the founding that a node has stated last, even if the client has refused the node for it. `None` if the
-    /// node has not answered, has not seen its cluster's first election yet, or runs an earlier release.
+    /// node has not answered, or has not seen its cluster's first election yet.
     pub fn founding(&self, node: NodeId) -> Option<FoundingId> {
         self.stated_founding(node).filter(|founding| !founding.is_provisional())
     }

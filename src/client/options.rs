@@ -52,7 +52,7 @@ pub struct ClientOptions {
     /// Time for which [`super::Client::poll`] spins before it blocks.
     pub spin: Duration,
     /// Whether an uncommitted submit withdraws later ones of its shard. Unsent ones then end as
-    /// [`SubmitOutcome::Withdrawn`]. A leader since 0.1.3 rejects those that were sent after a rejected submit.
+    /// [`SubmitOutcome::Withdrawn`]. The leader rejects the submits that were sent after a rejected submit.
     pub strict_order: bool,
 }
 
@@ -88,8 +88,7 @@ pub enum ClientError {
     /// The node rejected the request.
     #[error("node {node}: {outcome}")]
     Rejected { node: NodeId, outcome: SubmitOutcome },
-    /// The node sent invalid data, which the client discarded. Also: the node is too old for the request, or a restore
-    /// has lost the entries.
+    /// The node sent invalid data, which the client discarded. Also: a restore has lost the entries.
     #[error("node {node}: {what}")]
     Malformed { node: NodeId, what: String },
     /// The files of [`ClientOptions::credentials`] cannot be used.

@@ -11,7 +11,6 @@ use crate::client::after;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::record;
 use crate::types::{Index, NodeId, ShardId};
-use crate::wire::charter::CHARTERS_SINCE;
 use crate::wire::client::{BusyReason, Outcome};
 
 const READ_BYTES: u32 = 1 << 20;
@@ -225,7 +224,7 @@ impl Reader {
     /// Whether the cluster's shards are the streams of an engine. The records are then raw entries, which include dead
     /// transactions and bundles. A [`TransactionReader`](super::TransactionReader) returns the safe transactions.
     pub fn has_streams(&self) -> bool {
-        self.client.has_streams() == Some(true)
+        self.client.has_streams()
     }
 
     /// Returns one reply of about `bytes_max` with entries of any shard, and the index of its first entry. That index
@@ -304,11 +303,9 @@ impl Reader {
     pub(crate) fn retention(&mut self) -> Result<Retention, ClientError> {
         let until = Instant::now() + self.client.options.deadline / 4;
         let node = self.node();
-        if self.client.wire_version(node, self.shard, until)? >= CHARTERS_SINCE {
-            let status = self.client.status(node, self.shard, until.saturating_duration_since(Instant::now()))?;
-            if status.commit < self.confirmed {
-                return Err(self.behind_error());
-            }
+        let status = self.client.status(node, self.shard, until.saturating_duration_since(Instant::now()))?;
+        if status.commit < self.confirmed {
+            return Err(self.behind_error());
         }
         self.client.retention(node, self.shard, until)
     }

@@ -136,7 +136,7 @@ impl Cursor {
     }
 
     /// Gives up the first record if the caller has started just after missing entries, as their error advises. Returns
-    /// whether it did. A restore and a node before 0.1.3 can name an index inside a record.
+    /// whether it did. A restore can name an index inside a record.
     pub(super) fn passes_gap_before(&mut self, first: Index) -> bool {
         let passes = self.start.take_if(|start| *start == first && self.next < first).is_some();
         if passes {

@@ -136,7 +136,7 @@ impl Client {
     }
 
     /// Returns the latencies of the shard's lane on one node, for each stage of a record's way, since the node started.
-    /// Fails if the node cannot be reached, does not answer within `timeout`, or is older than this request.
+    /// Fails if the node cannot be reached or does not answer within `timeout`.
     pub fn latencies(
         &mut self,
         node: NodeId,
@@ -144,30 +144,23 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<(RecordStage, Histogram)>, ClientError> {
         let until = after(timeout);
-        if self.wire_version(node, shard, until)? < wire::LATENCIES_SINCE {
-            let what = "it is older than this request; upgrade it".to_owned();
-            return Err(ClientError::Malformed { node, what });
-        }
         match self.request(node, shard, until, |request| Request::Latencies { request, shard })? {
             Response::Latencies(latencies) => Ok(latencies),
             answer => Err(unexpected_response(node, answer)),
         }
     }
 
-    /// Returns a node's observations about a shard's health, or `None` if its wire version has no such request.
+    /// Returns a node's observations about a shard's health.
     pub(super) fn health(
         &mut self,
         node: NodeId,
         shard: ShardId,
         timeout: Duration,
-    ) -> Result<Option<HealthReport>, ClientError> {
+    ) -> Result<HealthReport, ClientError> {
         let until = after(timeout);
-        if self.wire_version(node, shard, until)? < wire::HEALTH_SINCE {
-            return Ok(None);
-        }
         let body =
             self.request(node, shard, until, |request| Request::Health { request, shard })?.into_records(node)?;
-        HealthReport::decode(&body.bytes).map(Some).map_err(|error| ClientError::malformed(node, error))
+        HealthReport::decode(&body.bytes).map_err(|error| ClientError::malformed(node, error))
     }
 
     /// Requests the shard's leader to transfer leadership to `to`. Returns the leader that has started the transfer.
@@ -296,14 +289,13 @@ impl Client {
         Ok(self.push_request(at, make))
     }
 
-    /// Connects to a node, and returns its newest wire version. A node closes the connection after an unknown request.
-    pub(super) fn wire_version(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<u8, ClientError> {
-        let at = self.await_connection(node, shard, until)?;
-        Ok(self.slots[at].versions.map_or(0, |versions| versions.wire_max))
-    }
-
     /// Waits until the connection to a node's lane for the shard is ready, and returns its slot.
-    fn await_connection(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<usize, ClientError> {
+    pub(super) fn await_connection(
+        &mut self,
+        node: NodeId,
+        shard: ShardId,
+        until: Instant,
+    ) -> Result<usize, ClientError> {
         check_process(self.generation)?;
         self.follow_view();
         let member = self.member_index(node)?;

@@ -45,18 +45,16 @@ impl Client {
         }
     }
 
-    /// Returns whether the shards are streams of an engine. `None` if the nodes are too old to state that.
-    pub(crate) fn has_streams(&self) -> Option<bool> {
-        let stating = self.welcomes.values().map(|welcome| welcome.extensions).filter(|stated| stated.shape != 0);
-        stating.max_by_key(|stated| stated.origin.founding.is_some()).map(|stated| stated.shape >> 31 == 1)
+    /// Returns whether the shards are streams of an engine.
+    pub(crate) fn has_streams(&self) -> bool {
+        let stated = self.welcomes.values().map(|welcome| welcome.extensions);
+        stated.max_by_key(|stated| stated.origin.founding.is_some()).is_some_and(|stated| stated.shape >> 31 == 1)
     }
 
     fn is_shape_in_doubt(&self) -> bool {
         let (is_founded, nodes) = self.support(self.lanes, self.shards);
-        // Nodes that do not state their shape know no foundings either.
-        let knows_foundings = self.welcomes.values().any(|welcome| welcome.extensions.shape != 0);
         let is_discovering = self.member_index(UNKNOWN_NODE).is_ok();
-        if is_founded || !knows_foundings || is_discovering {
+        if is_founded || is_discovering {
             return false;
         }
         let mut first_lanes = self.slots.iter().filter(|slot| slot.lane == LaneId(0));

@@ -12,18 +12,16 @@ use crate::raft::Role;
 use crate::types::{Acks, Charter, Epoch, Index, NodeId, ShardId, Term, Timestamp};
 use crate::wire::client::{BusyReason, Outcome, Request, ShardStatus, SubmitRequest, Symptom};
 
-/// The entries that a node keeps of a shard. The default describes a node that knows no stored states.
-#[derive(Clone, Copy, Debug, Default)]
+/// The entries that a node keeps of a shard.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Retention {
     /// Whether the node accepts the parts of a state as a leader.
     pub(crate) accepts_states: bool,
-    /// Whether the node knows the request for commands that make a state shorter.
-    accepts_shrinks: bool,
     /// Whether a part of a state follows the released entries.
     pub(crate) holds_state: bool,
     /// Whether the node drops the shard's oldest entries without a release.
     pub(crate) drops_oldest: bool,
-    /// Whether the node knows of a takeover or a checkpoint. Before 0.1.3, only shard 0 reports a takeover.
+    /// Whether the node knows of a takeover or a checkpoint.
     pub(crate) expects_checkpoints: bool,
     /// The last released index.
     pub(crate) released: Index,
@@ -63,20 +61,18 @@ impl Client {
     /// Returns the entries that a node keeps.
     pub(crate) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
         let report = self.health(node, shard, until.saturating_duration_since(Instant::now()))?;
-        Ok(report.map_or_else(Retention::default, |report| Retention {
+        Ok(Retention {
             accepts_states: report.has(Symptom::AcceptsStates),
-            accepts_shrinks: report.has(Symptom::AcceptsShrinks),
             holds_state: report.has(Symptom::HoldsState),
             drops_oldest: report.has(Symptom::DropsOldest),
-            expects_checkpoints: report.has(Symptom::ExpectsCheckpoints) || report.has(Symptom::HasTakeover),
+            expects_checkpoints: report.has(Symptom::ExpectsCheckpoints),
             released: Index(report.released),
             charter: Charter::decode(report.charter).unwrap_or_default(),
-        }))
+        })
     }
 
     /// Commits a part of a state, and returns its index. `remaining_bytes` is the length of this part and all later
-    /// parts. Returns `None` if the leader has a part at `unread` or later. A leader of release 89933f13 does not check
-    /// that, and may append the part more than once.
+    /// parts. Returns `None` if the leader has a part at `unread` or later.
     pub(crate) fn store_part(
         &mut self,
         shard: ShardId,
@@ -86,7 +82,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Option<Index>, ClientError> {
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
-            // An older leader would append the part as a record. Only the process that leads this term accepts it.
+            // The report holds for the process that leads this term, and only that process accepts the part.
             let term = client.leader_status(node, shard, until)?.term;
             if !client.retention(node, shard, until)?.accepts_states {
                 return Err(ClientError::Rejected { node, outcome: SubmitOutcome::Invalid });
@@ -117,7 +113,7 @@ impl Client {
         let mut is_unknown = false;
         let committed = self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             client.leader_status(node, shard, until)?;
-            if !client.retention(node, shard, until)?.accepts_shrinks || command.len() > ENTRY_PAYLOAD_BYTES_MAX {
+            if command.len() > ENTRY_PAYLOAD_BYTES_MAX {
                 return Err(ClientError::Rejected { node, outcome: SubmitOutcome::LogFull });
             }
             let answer =

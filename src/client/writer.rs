@@ -11,7 +11,7 @@ use super::submitter::writer::WriterQueue;
 use super::{Client, ClientError, ClientOptions, Completion, SubmitError, WriterError};
 use crate::client::after;
 use crate::types::{Epoch, Index, ShardId};
-use crate::wire::client::{Outcome, Request, WRITERS_SINCE};
+use crate::wire::client::{Outcome, Request};
 
 /// Longest wait of one poll in the calls that have no timeout. The writer's deadline ends these calls.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -55,9 +55,6 @@ impl Client {
         // No writer has generation 0, so the leader refuses the opening, and names its state.
         let ask = |request| Request::OpenWriter { request, shard, generation: Epoch(0) };
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
-            if client.wire_version(node, shard, until)? < WRITERS_SINCE {
-                return client.leader_status(node, shard, until).map(|_| None);
-            }
             match client.request(node, shard, until, ask)? {
                 Response::Outcome(Outcome::Behind { last }) => Ok((last.epoch > Epoch(0)).then_some(last.timestamp.0)),
                 Response::Outcome(Outcome::Invalid) => Ok(None),
@@ -72,8 +69,8 @@ impl Writer {
     /// record, or 0.
     ///
     /// # Errors
-    /// If no leader commits the opening within about two deadlines, a member runs an earlier release, or an engine or a
-    /// state machine uses the shard.
+    /// If no leader commits the opening within about two deadlines, a member of release 0.1.3 holds writers back, or
+    /// an engine or a state machine uses the shard.
     pub fn open(options: ClientOptions, shard: ShardId) -> Result<Writer, WriterError> {
         Writer::open_while(Client::connect(options)?, shard, || true)
     }

@@ -41,7 +41,7 @@ pub(crate) struct ShardEntry<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The entries that a node keeps of the shard. The default describes a node that knows no stored states.
+/// The entries that a node keeps of the shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct KeptEntries {
     /// Whether the node accepts the parts of a state as a leader.

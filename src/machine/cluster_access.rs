@@ -65,7 +65,7 @@ impl ClusterAccess {
 
     /// Returns whether the checkpoints of an engine would let the log drop the shard's entries.
     fn is_left_to_engine(&self, retention: &Retention) -> bool {
-        self.client.has_streams() == Some(true) && !retention.charter.purpose.releases_by_itself()
+        self.client.has_streams() && !retention.charter.purpose.releases_by_itself()
     }
 
     fn kept_entries(&self, retention: Retention) -> KeptEntries {
@@ -212,7 +212,7 @@ impl ShardAccess for ClusterAccess {
     }
 
     async fn claim(&mut self, foreign: Option<Index>) -> CopyResult<(), Self> {
-        let has_engine = self.client.has_streams() == Some(true);
+        let has_engine = self.client.has_streams();
         if !has_engine && foreign.is_none() {
             return Ok(());
         }

@@ -148,7 +148,7 @@ impl<M: StateMachine> Replicated<M> {
             return Err(MachineError::File { path: path.to_owned(), why });
         }
         let MachineCopy { state, access, .. } = &self.copy;
-        // A node of an earlier release cannot pass over dropped entries that were no records.
+        // The next process need not read the later entries that were no commands, and the log may drop them.
         let applied = access.reader.last_read().map_or(state.applied, |last| last.max(state.applied));
         // Several processes may share the file.
         let suffix = format!(".{:08x}.new", access.session() >> 32);
@@ -195,8 +195,8 @@ impl<M: StateMachine> Replicated<M> {
         self.explain(result)
     }
 
-    /// Returns whether the shard accepts a state. An engine's shards do not, and neither does a leader of release
-    /// 0.1.0. Beside an engine, all shards wait for the end of an upgrade.
+    /// Returns whether the shard accepts a state. An engine's shards do not. Beside an engine, no shard does while a
+    /// node of release 0.1.3 holds the way back.
     pub fn can_store(&mut self) -> Result<bool, MachineError> {
         let result = complete(self.copy.access.kept_by_leader());
         Ok(self.explain(result)?.accepts_states)

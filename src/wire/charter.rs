@@ -11,9 +11,6 @@
 use super::{DecodeError, frame};
 use crate::types::{Charter, ShardId};
 
-/// The first wire version with charters.
-pub(crate) const CHARTERS_SINCE: u8 = 7;
-
 pub(super) const NOTE_KIND: u8 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

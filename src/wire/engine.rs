@@ -29,9 +29,6 @@ use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};
 
-/// The first wire version in which a node advises its engine on checkpoints, and confirms reads of every stream.
-pub(crate) const ADVICE_SINCE: u8 = 7;
-
 /// The bits of the flags in a note. A lease has the bits from 24 on only since wire version 7.
 const FLAG_BITS: [u32; 14] = [8, 9, 10, 11, 12, 13, 24, 25, 26, 27, 28, 29, 30, 31];
 

@@ -108,7 +108,7 @@ impl StepSummary {
         })
     }
 
-    /// Returns whether a full backup with this founding is of the step's cluster. Old nodes state no founding.
+    /// Returns whether a full backup with this founding is of the step's cluster. Old backups state no founding.
     pub(crate) fn shares_history(&self, full: &Backup, founding: Option<&str>) -> bool {
         self.cluster == full.cluster
             && self.last.len() == full.shard.len()

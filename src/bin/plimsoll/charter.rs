@@ -72,7 +72,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 
 fn read(client: &mut Client, shard: ShardId, timeout: Duration) -> Result<ShardCharter, CommandError> {
     let charter = client.charter(shard, timeout)?;
-    charter.ok_or_else(|| CommandError(format!("the leader of shard {shard} knows no charters; upgrade all nodes")))
+    charter.ok_or_else(|| {
+        CommandError(format!("the leader of shard {shard} has no charter yet; see `plimsoll status`, and try again"))
+    })
 }
 
 /// Explains a change that the leader would refuse, or that needs a confirmation.

@@ -32,7 +32,7 @@ pub(crate) struct Arguments {
     /// Configuration of the node [default: $PLIMSOLL_CONFIG, or /etc/plimsoll/node.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Process of `plimsoll node`, instead of --config. A node of an earlier release gets SIGHUP
+    /// Process of `plimsoll node`, instead of --config. A node that the command cannot reach gets SIGHUP
     #[arg(long, value_name = "ID", conflicts_with = "config", value_parser = clap::value_parser!(i32).range(1..))]
     pid: Option<i32>,
 }
@@ -45,8 +45,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let Some(mut socket) = connected.filter(|socket| socket_peercred(socket).ok().map(|peer| peer.pid) == pid) else {
         let Some(pid) = pid.filter(|_| arguments.pid.is_some()) else {
             return Err(CommandError(format!(
-                "no node answers in process {process}; run this where the node runs, or start the node. Send a node of \
-                 an earlier release SIGHUP, and let a program with an embedded node reload it"
+                "no node answers in process {process}; run this where the node runs, or start the node. Let a program \
+                 with an embedded node reload it"
             )));
         };
         check_needs_signal(process)?;

@@ -4,18 +4,13 @@ use core::time::Duration;
 use std::time::Instant;
 
 use crate::client::after;
-use crate::client::requests::{Response, unexpected_response};
 use crate::client::submitter::request::Repeat;
 use crate::client::{Client, ClientError};
-use crate::types::{ChangeStatus, Index, MemberChange, NodeId, NodeSet, Refusal, ShardId};
-use crate::wire::client::{CHANGES_SINCE, Outcome, Request};
-use crate::wire::engine::ADVICE_SINCE;
+use crate::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, ShardId};
+use crate::wire::client::Request;
 
 /// Pause before a refused change is requested again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// Time within which a node must answer to count for a change that the client checks.
-const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The reason why [`Client::change_members_keeping_engine`] has changed nothing, or does not know the result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,8 +35,7 @@ impl Client {
     /// starting, so the client repeats such a request until `timeout` has passed.
     ///
     /// # Errors
-    /// If no leader answers within `timeout`, the members are invalid, or another change is in progress. Also if the
-    /// leader is older than [`MemberChange::Replace`].
+    /// If no leader answers within `timeout`, the members are invalid, or another change is in progress.
     pub fn change_members(
         &mut self,
         shard: ShardId,
@@ -52,7 +46,7 @@ impl Client {
     }
 
     /// Requests a change of shard 0 like [`Client::change_members`]. The leader also refuses to remove the last voter
-    /// with a running engine. A leader before 0.1.3 does not check that.
+    /// with a running engine.
     ///
     /// # Errors
     /// With that refusal, and as [`Client::change_members`].
@@ -122,68 +116,12 @@ impl Client {
         keeps_engine: bool,
         until: Instant,
     ) -> Result<ChangeStatus, ClientError> {
-        let version = self.wire_version(node, shard, until)?;
-        if version < CHANGES_SINCE {
-            return self.ask_older_leader(node, shard, change, until);
-        }
-        let is_guarded = keeps_engine && version >= ADVICE_SINCE;
         let answer = self.request(node, shard, until, |request| match change {
-            Some(MemberChange::Set { voters, learners }) if is_guarded => {
+            Some(MemberChange::Set { voters, learners }) if keeps_engine => {
                 Request::GuardedChange { request, shard, voters, learners }
             }
             _ => Request::Change { request, shard, change },
         });
         ChangeStatus::decode(&answer?.into_records(node)?.bytes).map_err(|error| ClientError::malformed(node, error))
-    }
-
-    /// Checks a change on behalf of a leader that checks none, and then requests it.
-    fn ask_older_leader(
-        &mut self,
-        leader: NodeId,
-        shard: ShardId,
-        change: Option<MemberChange>,
-        until: Instant,
-    ) -> Result<ChangeStatus, ClientError> {
-        let found = match self.request(leader, shard, until, |request| Request::Members { request, shard })? {
-            Response::Members(found) => found,
-            answer => return Err(unexpected_response(leader, answer)),
-        };
-        // Such a leader reports a voter that is marked for replacement as a learner, too.
-        let is_settled = found.is_settled && found.target.intersection(found.learners).is_empty();
-        let mut status = ChangeStatus { is_settled, ..ChangeStatus::default() };
-        let (voters, learners) = match change {
-            None => return Ok(status),
-            Some(MemberChange::Set { voters, learners }) => (voters, learners),
-            Some(MemberChange::Replace(_)) => {
-                let what = "it is older than this request; upgrade it".to_owned();
-                return Err(ClientError::Malformed { node: leader, what });
-            }
-        };
-        let is_known = (found.target, found.learners) == (voters, learners);
-        if is_known && !is_settled {
-            return Ok(status);
-        }
-        for node in voters.without(leader).iter() {
-            match self.status(node, shard, ALIVE_WITHIN) {
-                Err(_) => status.silent.insert(node),
-                // The leader ignores the answers of another directory, so that one never gets the log.
-                Ok(of_node) if of_node.last.index == Index::ZERO && found.voters.contains(node) => {
-                    status.strangers.insert(node);
-                }
-                Ok(_) => {}
-            }
-        }
-        if is_known {
-            status.refusal = (!status.strangers.is_empty()).then_some(Refusal::Strangers(status.strangers));
-            return Ok(status);
-        }
-        if voters.difference(status.absent()).len() < voters.majority() {
-            return Ok(ChangeStatus { refusal: Some(Refusal::NoMajority(voters)), ..status });
-        }
-        let until = until.max(Instant::now() + ALIVE_WITHIN);
-        match self.request(leader, shard, until, |request| Request::SetMembers { request, shard, voters, learners })? {
-            Response::Outcome(Outcome::Accepted) => Ok(ChangeStatus { is_settled: false, ..status }),
-            answer => Err(unexpected_response(leader, answer)),
-        }
     }
 }

@@ -6,9 +6,8 @@ use std::time::Instant;
 
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::submitter::request::Repeat;
-use crate::client::{Client, ClientError, SubmitOutcome};
+use crate::client::{Client, ClientError};
 use crate::types::{Charter, KeepRule, Purpose, ShardId};
-use crate::wire::charter::CHARTERS_SINCE;
 pub use crate::wire::client::CharterChange;
 use crate::wire::client::{HealthReport, Outcome, Request, Symptom};
 
@@ -20,12 +19,12 @@ pub struct ShardCharter {
     pub purpose: Purpose,
     /// The records that the logs may drop.
     pub rule: KeepRule,
-    /// Whether the charter takes no change, because a member runs an earlier release or holds the way back to one.
+    /// Whether the charter takes no change, because a member holds the way back to a release without charters.
     pub awaits_upgrade: bool,
 }
 
 impl ShardCharter {
-    /// Returns the charter in a node's report, if the node's release has charters.
+    /// Returns the charter in a node's report, if the shard has one or awaits an upgrade.
     pub(super) fn of(report: &HealthReport) -> Option<ShardCharter> {
         let awaits_upgrade = report.has(Symptom::CharterWaits);
         let charter = Charter::decode(report.charter).filter(|it| it.is_declared() || awaits_upgrade)?;
@@ -51,22 +50,22 @@ impl fmt::Display for ShardCharter {
 }
 
 impl Client {
-    /// Returns the shard's charter, or `None` if its leader runs a release before 0.1.3. Fails if no leader answers
+    /// Returns the shard's charter, or `None` if its leader has not declared one yet. Fails if no leader answers
     /// within `timeout`.
     pub fn charter(&mut self, shard: ShardId, timeout: Duration) -> Result<Option<ShardCharter>, ClientError> {
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             client.leader_status(node, shard, until)?;
             let report = client.health(node, shard, until.saturating_duration_since(Instant::now()))?;
-            Ok(report.as_ref().and_then(ShardCharter::of))
+            Ok(ShardCharter::of(&report))
         })
     }
 
     /// Changes the shard's charter, and waits until a majority has stored it.
     ///
     /// # Errors
-    /// [`SubmitOutcome::Invalid`] if the shard's purpose does not allow the change, the charter
-    /// [awaits an upgrade](ShardCharter::awaits_upgrade), or the leader has no journal. Without an answer within
-    /// `timeout`, the change may still take effect.
+    /// [`SubmitOutcome::Invalid`](crate::SubmitOutcome::Invalid) if the shard's purpose does not allow the change, the
+    /// charter [awaits an upgrade](ShardCharter::awaits_upgrade), or the leader has no journal. Without an answer
+    /// within `timeout`, the change may still take effect.
     pub fn change_charter(
         &mut self,
         shard: ShardId,
@@ -74,10 +73,6 @@ impl Client {
         timeout: Duration,
     ) -> Result<(), ClientError> {
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
-            if client.wire_version(node, shard, until)? < CHARTERS_SINCE {
-                client.leader_status(node, shard, until)?;
-                return Err(ClientError::Rejected { node, outcome: SubmitOutcome::Invalid });
-            }
             match client.request(node, shard, until, |request| Request::Charter { request, shard, change })? {
                 Response::Outcome(Outcome::Committed { .. } | Outcome::Accepted) => Ok(()),
                 answer => Err(unexpected_response(node, answer)),

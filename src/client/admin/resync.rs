@@ -7,7 +7,6 @@ use super::saves::CheckpointRequestError;
 use crate::client::{Client, ClientError, after};
 use crate::types::{NodeId, ShardId};
 use crate::wire::client::{Request, ResyncProblem, ResyncReceipt, ResyncStep};
-use crate::wire::engine::ADVICE_SINCE;
 
 /// The most checkpoints that the source saves. Its first checkpoint may lack the last records of the halted engine.
 const SAVES_MAX: u32 = 3;
@@ -22,8 +21,8 @@ pub enum ResyncError {
     /// No engine runs beside the node, or it has ended meanwhile.
     #[error("no engine runs beside node {0}, or it has ended meanwhile; see its log, and start it")]
     NoEngine(NodeId),
-    /// The engine uses no checkpoints, or the node or the engine's library is of an earlier release.
-    #[error("node {0} takes part in no resync; upgrade it and its engine, and turn on the engine's `checkpoints`")]
+    /// The engine uses no checkpoints.
+    #[error("node {0} takes part in no resync; turn on its engine's `checkpoints`")]
     Unsupported(NodeId),
     /// The engine takes part in another resync, or the node or its engine has restarted meanwhile.
     #[error("the engine of node {0} takes part in another resync, or this resync was interrupted; try again")]
@@ -60,9 +59,7 @@ impl Client {
         }
         let until = after(timeout);
         for party in [node, source] {
-            if self.wire_version(party, ShardId(0), after(self.options.deadline))? < ADVICE_SINCE {
-                return Err(ResyncError::Unsupported(party));
-            }
+            self.await_connection(party, ShardId(0), after(self.options.deadline))?;
         }
         let result = self.halt_and_load(node, source, until);
         for party in [node, source] {

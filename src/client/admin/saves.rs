@@ -6,7 +6,6 @@ use crate::client::{Client, ClientError, after};
 use crate::health::Problem;
 use crate::types::{NodeId, ShardId};
 use crate::wire::client::{Request, SaveAnswer};
-use crate::wire::engine::ADVICE_SINCE;
 
 /// The reason why [`Client::save_checkpoint`] does not know of a new checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,10 +14,8 @@ pub enum CheckpointRequestError {
     /// No engine runs beside the node, or it has ended meanwhile.
     #[error("no engine runs beside node {0}; start it")]
     NoEngine(NodeId),
-    /// The engine saves no checkpoints, or the node or the engine's library is of an earlier release.
-    #[error(
-        "node {0} takes no request for a checkpoint; upgrade it and its engine, and turn on the engine's `checkpoints`"
-    )]
+    /// The engine saves no checkpoints.
+    #[error("node {0} takes no request for a checkpoint; turn on its engine's `checkpoints`")]
     Unsupported(NodeId),
     /// The engine's tables differ from the tables of a majority.
     #[error("node {0} saves no checkpoint, because its engine has diverged; run `plimsoll resync --node {0}`")]
@@ -43,9 +40,8 @@ impl Client {
     pub fn save_checkpoint(&mut self, node: NodeId, timeout: Duration) -> Result<(), CheckpointRequestError> {
         let shard = ShardId(0);
         let until = after(timeout);
-        if self.wire_version(node, shard, after(self.options.deadline))? < ADVICE_SINCE {
-            return Err(CheckpointRequestError::Unsupported(node));
-        }
+        // A node that cannot be reached must not look like a slow checkpoint.
+        self.await_connection(node, shard, after(self.options.deadline))?;
         let body = match self.request(node, shard, until, |request| Request::Checkpoint { request, shard }) {
             Err(ClientError::Timeout { .. }) => return Err(CheckpointRequestError::TimedOut(node, timeout)),
             answer => answer?.into_records(node)?.bytes,

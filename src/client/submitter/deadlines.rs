@@ -82,14 +82,14 @@ impl Submitter {
     }
 
     /// The time at which a node has been silent for too long. A leader may be frozen or cut off while the other nodes
-    /// serve, so its submits are looked up after half of their deadline. Submits without a term cannot be looked up.
+    /// serve, so its submits are looked up after half of their deadline.
     fn silence_deadline(&self, slot: &SlotState) -> Time {
         match slot.phase {
             SlotPhase::Opening { since } => since.plus(self.options.connect_timeout),
-            SlotPhase::Ready { has_terms } if slot.in_flight > 0 && !slot.awaits_long_record() => {
-                slot.quiet_since.plus(if has_terms { self.options.deadline / 2 } else { self.options.deadline })
+            SlotPhase::Ready if slot.in_flight > 0 && !slot.awaits_long_record() => {
+                slot.quiet_since.plus(self.options.deadline / 2)
             }
-            SlotPhase::Ready { .. } | SlotPhase::Closed => Time::NEVER,
+            SlotPhase::Ready | SlotPhase::Closed => Time::NEVER,
         }
     }
 

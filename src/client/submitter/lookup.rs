@@ -14,8 +14,7 @@
 //!
 //! Such a record is submitted again, except in the last case, where that would change the order.
 //!
-//! The outcome is unknown if the deadline passes, or if the leader has dropped entries that may hold the record. Nodes
-//! of wire version 1 ignore terms, so there it is unknown at once.
+//! The outcome is unknown if the deadline passes, or if the leader has dropped entries that may hold the record.
 
 use super::{RequestSink, SubmitOutcome, SubmitStage, Submitter};
 use crate::log::record::{self, FLAG_MORE, RecordHeader, RecordKind};
@@ -51,7 +50,7 @@ pub(super) struct LogSearch {
     source: Option<usize>,
 }
 
-pub(super) fn is_question(request: u64) -> bool {
+pub(in crate::client) fn is_question(request: u64) -> bool {
     request & QUESTION != 0
 }
 

@@ -25,12 +25,15 @@ pub(crate) mod writer;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+#[cfg(all(test, feature = "client"))]
+pub(super) use self::lookup::is_question;
 use self::route::SubmitRoute;
 use self::slots::Slots;
+use self::writer::WriterError;
 use super::submit::{Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use crate::types::{Acks, Epoch, Index, NodeId, ShardId, Stamp, Term, Time, Timestamp};
-use crate::wire::client::{BusyReason, EarlierMember, Outcome, Reply, Request};
+use crate::wire::client::{BusyReason, Outcome, Reply, Request};
 
 /// Number of payload buffers kept for later submits.
 const SPARE_BUFFERS_MAX: usize = 64;
@@ -86,10 +89,8 @@ pub(crate) struct Submitter {
     /// Time of the last `send` or `expire`. Pauses that ended before it need no further wake-up.
     woken_at: Time,
     spare_buffers: Vec<Vec<u8>>,
-    /// Whether any node has supported watches.
-    has_watches: bool,
-    /// The member for which the last request of a writer has ended as invalid, until the writer takes it.
-    earlier_member: Option<EarlierMember>,
+    /// The reason that a leader has given for an invalid opening of a writer, until the writer takes it.
+    refusal: Option<WriterError>,
 }
 
 #[derive(Debug)]
@@ -111,7 +112,7 @@ struct PendingSubmit {
     attempt: u8,
     /// The outcome if the record is not in the log and is not sent again: the reason why its last attempt has failed.
     rejection: SubmitOutcome,
-    /// The term whose leader may accept the record. 0 for nodes that ignore it.
+    /// The term whose leader may accept the record. 0 for a writer's record, which any leader may accept.
     term: Term,
     /// The record follows this entry if it is in the log.
     after: Index,
@@ -145,8 +146,7 @@ impl Submitter {
             first_unflushed: 1,
             woken_at: Time(0),
             spare_buffers: Vec::new(),
-            has_watches: false,
-            earlier_member: None,
+            refusal: None,
         }
     }
 
@@ -254,7 +254,7 @@ impl Submitter {
             Reply::Status { request, ref status } if watch::is_watch(request) => self.on_new_leader(slot, status, now),
             Reply::Outcome { request, outcome } => self.on_outcome(slot, request, outcome, now),
             Reply::Records { request, records, .. } if self.pending.contains_key(&(request >> 8)) => {
-                self.earlier_member = EarlierMember::decode(records);
+                self.refusal = writer::decode_refusal(records);
                 self.on_outcome(slot, request, Outcome::Invalid, now);
             }
             _ => {}
@@ -278,7 +278,7 @@ impl Submitter {
         self.pause_watches(slot, now);
         let otherwise = if was_overdue { SubmitOutcome::Deadline } else { SubmitOutcome::Unknown };
         for (id, frame) in self.in_flight(slot) {
-            // A submit has a term only if its node has said that it leads.
+            // A plain submit has a term, because its node has said that it leads.
             let pending = self.pending.get_mut(&id).expect("a submit in flight is pending");
             if was_overdue && pending.term != Term(0) {
                 pending.rejection = TOO_SLOW;

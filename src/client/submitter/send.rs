@@ -7,7 +7,7 @@ use super::{RequestSink, SubmitOutcome, SubmitStage, Submitter, wire_id};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::payload_crc;
 use crate::types::{ShardId, Time};
-use crate::wire::client::{EarlierMember, Request, SubmitRequest, UNMATCHED_REQUEST};
+use crate::wire::client::{Request, SubmitRequest, UNMATCHED_REQUEST};
 
 impl Submitter {
     /// Whether submits wait to be sent or looked up.
@@ -110,8 +110,7 @@ impl Submitter {
         }
         let slot = self.slots.of_shard(route.leader.member, shard);
         let must_wait = now < route.leader.not_before || route.question.is_some();
-        let must_ask = !route.doubtful.is_empty()
-            || self.slots[slot].has_terms() && route.needs_status(now, self.options.refresh_after);
+        let must_ask = !route.doubtful.is_empty() || route.needs_status(now, self.options.refresh_after);
         if !self.connect(slot, now) || must_wait {
             return;
         }
@@ -123,16 +122,10 @@ impl Submitter {
             let is_first = !route.has_in_flight();
             let Some(id) = route.send_next() else { return };
             // The numbers of a writer's records already rule out a gap.
-            if self.options.strict_order && is_first && self.slots[slot].has_chains && !self.pending[&id].is_numbered {
+            if self.options.strict_order && is_first && !self.pending[&id].is_numbered {
                 sink.push(slot, &Request::Chain { request: UNMATCHED_REQUEST, shard }, &[]);
             }
             self.start_flight(id, slot, now);
-            // A node closes the connection after a request that it does not know.
-            if self.pending[&id].is_numbered && !self.slots[slot].has_writers {
-                self.slots[slot].partial = None;
-                self.earlier_member = Some(EarlierMember { node: self.slots.node_of(slot), is_known: true });
-                return self.complete_in_flight(id, SubmitOutcome::Invalid, now);
-            }
             self.send_parts(slot, sink, now);
         }
     }
@@ -140,10 +133,7 @@ impl Submitter {
     fn start_flight(&mut self, id: u64, slot: usize, now: Time) {
         let pending = self.pending.get_mut(&id).expect("a queued submit is pending");
         let state = &mut self.slots[slot];
-        let end = self.routes[&pending.shard]
-            .leader_end
-            .filter(|_| state.has_terms() && !pending.is_numbered)
-            .unwrap_or_default();
+        let end = self.routes[&pending.shard].leader_end.filter(|_| !pending.is_numbered).unwrap_or_default();
         pending.term = end.term;
         pending.rejection = SubmitOutcome::NotLeader { leader: None };
         pending.after = end.index;

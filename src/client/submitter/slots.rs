@@ -41,10 +41,6 @@ pub(super) struct SlotState {
     /// Whether the shell was asked to close the connection because an answer is overdue.
     pub(super) is_overdue: bool,
     pub(super) watches: SlotWatches,
-    /// Whether the node is connected, and supports writers.
-    pub(super) has_writers: bool,
-    /// Whether the node is connected, and supports chains of submits.
-    pub(super) has_chains: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,10 +50,7 @@ pub(super) enum SlotPhase {
     Opening {
         since: Time,
     },
-    /// `has_terms`: whether the node's wire version supports the `term` field of a submit.
-    Ready {
-        has_terms: bool,
-    },
+    Ready,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -121,21 +114,12 @@ impl Submitter {
         self.pause_watches(slot, now);
     }
 
-    /// Handles a node's welcome. `has_terms`: whether its wire version supports the `term` field of a submit.
-    pub(crate) fn on_connected(&mut self, slot: usize, has_terms: bool) {
+    /// Handles a node's welcome.
+    pub(crate) fn on_connected(&mut self, slot: usize) {
         let state = &mut self.slots[slot];
-        state.phase = SlotPhase::Ready { has_terms };
+        state.phase = SlotPhase::Ready;
         state.silence = Duration::ZERO;
-    }
-
-    /// Notes that a node supports writers. Follows [`Submitter::on_connected`].
-    pub(crate) fn enable_writers(&mut self, slot: usize) {
-        self.slots[slot].has_writers = true;
-    }
-
-    /// Notes that a node supports chains of submits. Follows [`Submitter::on_connected`].
-    pub(crate) fn enable_chains(&mut self, slot: usize) {
-        self.slots[slot].has_chains = true;
+        state.watches.on_connected();
     }
 
     /// Returns whether submits are in flight on a connection.
@@ -162,10 +146,6 @@ impl Slots {
     /// Whether the slot is for the lane of this shard.
     pub(super) fn serves(&self, slot: usize, shard: ShardId) -> bool {
         self.of_shard(self[slot].member, shard) == slot
-    }
-
-    pub(super) fn node_of(&self, slot: usize) -> NodeId {
-        self.members[self[slot].member].0
     }
 
     pub(super) fn member_of(&self, node: NodeId) -> Option<usize> {
@@ -210,19 +190,14 @@ impl IndexMut<usize> for Slots {
 
 impl SlotState {
     pub(super) fn is_ready(&self) -> bool {
-        matches!(self.phase, SlotPhase::Ready { .. })
-    }
-
-    /// Whether the node is connected, and supports the `term` field of a submit.
-    pub(super) fn has_terms(&self) -> bool {
-        self.phase == SlotPhase::Ready { has_terms: true }
+        self.phase == SlotPhase::Ready
     }
 
     /// Whether the connection stays open until a submit's deadline, however silent the node is. A leader says nothing
     /// while it writes a long record, and drops that record with the connection. A probe could wait behind later
     /// submits. If the leader is frozen instead, its successor answers a watch.
     pub(super) fn awaits_long_record(&self) -> bool {
-        self.long_in_flight > 0 && self.watches.is_supported
+        self.long_in_flight > 0
     }
 
     /// Forgets the connection. Returns whether an answer was overdue.
@@ -230,8 +205,6 @@ impl SlotState {
         self.phase = SlotPhase::Closed;
         self.reconnect_at = reconnect_at;
         self.partial = None;
-        self.has_writers = false;
-        self.has_chains = false;
         core::mem::take(&mut self.is_overdue)
     }
 

@@ -25,12 +25,17 @@ enum Sent {
     Status,
     Read { from: u64 },
     Submit { serial: u64, term: u64 },
-    Watch { after: u64 },
+    Opening,
 }
 
-/// Requests that no script has taken yet, with their members and numbers.
+/// Requests that no script has taken yet.
 #[derive(Default)]
-struct Wire(VecDeque<(usize, u64, Sent)>);
+struct Wire {
+    /// All requests but watches, with their members and numbers.
+    requests: VecDeque<(usize, u64, Sent)>,
+    /// The number and the term of each member's last watch.
+    watches: BTreeMap<usize, (u64, Term)>,
+}
 
 impl RequestSink for Wire {
     fn has_room(&self, _slot: usize) -> bool {
@@ -38,11 +43,16 @@ impl RequestSink for Wire {
     }
 
     fn push(&mut self, slot: usize, request: &Request<'_>, _payload: &[u8]) -> u64 {
-        self.0.push_back(match *request {
+        self.requests.push_back(match *request {
             Request::Status { request, .. } => (slot, request, Sent::Status),
             Request::Read { request, from, .. } => (slot, request, Sent::Read { from: from.0 }),
             Request::Submit(it) => (slot, it.request, Sent::Submit { serial: it.serial, term: it.term.0 }),
-            Request::Leadership { request, after, .. } => (slot, request, Sent::Watch { after: after.0 }),
+            Request::OpenWriter { request, .. } => (slot, request, Sent::Opening),
+            Request::Leadership { request, after, .. } => {
+                self.watches.insert(slot, (request, after));
+                return 1;
+            }
+            Request::Chain { .. } => return 1,
             other => panic!("{other:?}"),
         });
         1
@@ -78,10 +88,9 @@ impl Script {
         (script, requests)
     }
 
-    /// Starts like [`Script::with_submits`], with a record of two parts and a leader that supports watches.
+    /// Starts like [`Script::with_submits`], with a record of two parts.
     fn with_long_record() -> (Script, u64) {
         let (mut script, requests) = Script::with_submits(1);
-        script.watch(0, 3);
         script.answer(0, requests[0], accepted(3, 10));
         script.outcomes();
         script.submitter.submit(Submit::new(SHARD, &vec![1; ENTRY_PAYLOAD_BYTES_MAX + 1]), script.now).unwrap();
@@ -101,7 +110,7 @@ impl Script {
         }
         self.submitter.send(&mut self.wire, self.now);
         while let Some(slot) = self.submitter.next_dial() {
-            self.submitter.on_connected(slot, true);
+            self.submitter.on_connected(slot);
             self.submitter.send(&mut self.wire, self.now);
         }
     }
@@ -110,13 +119,13 @@ impl Script {
     #[track_caller]
     fn expect(&mut self, member: usize, sent: Sent) -> u64 {
         self.step();
-        while self.wire.0.is_empty() {
+        while self.wire.requests.is_empty() {
             let wake = self.submitter.next_wake(self.now);
             assert!(wake > self.now && wake != Time::NEVER, "no request follows: {:?}", self.submitter.completions);
             self.now = wake;
             self.step();
         }
-        let (slot, request, found) = self.wire.0.pop_front().unwrap();
+        let (slot, request, found) = self.wire.requests.pop_front().unwrap();
         assert_eq!((slot, found), (member, sent));
         request
     }
@@ -168,12 +177,13 @@ impl Script {
         self.answer(member, request, outcome);
     }
 
-    /// Connects to a member that supports watches. Returns the number of its watch.
+    /// Returns the number of the member's new watch, which must be for a term after this one.
     #[track_caller]
     fn watch(&mut self, member: usize, after: u64) -> u64 {
-        self.submitter.on_connected(member, true);
-        self.submitter.enable_watches(member);
-        self.expect(member, Sent::Watch { after })
+        self.step();
+        let (request, term) = self.wire.watches.remove(&member).unwrap();
+        assert_eq!(term, Term(after));
+        request
     }
 
     fn announce(&mut self, member: usize, request: u64, status: ShardStatus) {
@@ -188,9 +198,9 @@ impl Script {
 #[test]
 fn new_leader_is_followed_at_once_although_the_former_one_stays_connected() {
     let (mut script, _) = Script::with_submits(2);
-    let watch = script.watch(2, 3);
+    let watch = script.watch(2, 0);
     script.announce(2, watch, ShardStatus::of_leader(4, 11));
-    script.expect(2, Sent::Watch { after: 4 });
+    script.watch(2, 4);
     script.serve(2, 10, &[(3, 1), (4, 0)]);
     script.expect(2, Sent::Submit { serial: 2, term: 4 });
     let id = EntryId { term: Term(3), index: Index(10) };
@@ -201,17 +211,17 @@ fn new_leader_is_followed_at_once_although_the_former_one_stays_connected() {
 #[test]
 fn leader_of_an_earlier_term_does_not_disturb_submits() {
     let (mut script, _) = Script::with_submits(1);
-    let watch = script.watch(1, 3);
+    let watch = script.watch(1, 0);
     script.announce(1, watch, ShardStatus::of_leader(2, 5));
-    script.expect(1, Sent::Watch { after: 3 });
-    assert!(script.wire.0.is_empty() && !script.submitter.is_looking_up(SHARD));
+    script.watch(1, 3);
+    assert!(script.wire.requests.is_empty() && !script.submitter.is_looking_up(SHARD));
     assert_eq!(script.submitter.presumed_leader(SHARD), Some(0));
 }
 
 #[test]
 fn connection_for_watches_is_opened_again_after_growing_pauses() {
     let (mut script, _) = Script::with_submits(1);
-    script.watch(1, 3);
+    script.watch(1, 0);
     let mut pauses = Vec::new();
     for _ in 0..7 {
         script.disconnect(1);
@@ -222,6 +232,7 @@ fn connection_for_watches_is_opened_again_after_growing_pauses() {
         assert_eq!(script.submitter.next_dial(), Some(1));
     }
     assert_eq!(pauses, [50, 100, 200, 400, 800, 1600, 1600]);
+    script.submitter.on_connected(1);
     script.watch(1, 3);
 }
 
@@ -513,4 +524,25 @@ fn long_record_without_a_turn_goes_to_the_same_leader_again() {
     script.answer(0, request, Outcome::Busy(BusyReason::LargeRecords));
     script.lead(0, 3, 10);
     script.expect(0, Sent::Submit { serial: 2, term: 3 });
+}
+
+#[test]
+fn writer_names_the_member_for_which_a_leader_of_0_1_3_refuses_it() {
+    let node = NodeId(3);
+    for (is_known, error) in [(1, WriterError::EarlierRelease { node }), (0, WriterError::UnknownRelease { node })] {
+        let (mut script, requests) = Script::with_submits(1);
+        script.answer(0, requests[0], accepted(3, 10));
+        script.outcomes();
+        script.submitter.options.strict_order = true;
+        let mut writer = writer::WriterQueue::new(&script.submitter, SHARD).unwrap();
+        writer.send(&mut script.submitter, script.now);
+        let request = script.expect(0, Sent::Opening);
+        let fields = [3, is_known].map(u64::to_le_bytes).concat();
+        let body = [&fields[..], &u64::from(crate::types::crc32c(&fields)).to_le_bytes()].concat();
+        let reply = Reply::Records { request, next: Index::ZERO, commit: Index::ZERO, records: &body };
+        script.submitter.on_reply(0, &reply, script.now);
+        let completion = script.submitter.completions.pop_front().unwrap();
+        writer.on_completion(&mut script.submitter, &completion, script.now);
+        assert_eq!(writer.check(), Err(error));
+    }
 }

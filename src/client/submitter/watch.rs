@@ -4,7 +4,7 @@
 //! in a later term. The client thus needs neither a pause between members nor the end of its connection to the former
 //! leader, whose system may be frozen, cut off, or busy freeing its memory.
 //!
-//! Watches only save time. Without them, for example at nodes of wire version 3, the route searches for the leader.
+//! Watches only save time. Until a watch is answered, the route searches for the leader.
 
 use super::slots::SlotPhase;
 use super::{RequestSink, Submitter};
@@ -24,8 +24,6 @@ const DOUBLINGS_MAX: u32 = 5;
 pub(super) struct SlotWatches {
     /// Shards without a watch on this connection.
     missing: Vec<ShardId>,
-    /// Whether the node is connected and supports watches.
-    pub(super) is_supported: bool,
     /// The connection is not opened for watches before this time.
     dial_at: Time,
     doublings: u32,
@@ -36,6 +34,11 @@ pub(crate) const fn is_watch(request: u64) -> bool {
 }
 
 impl SlotWatches {
+    /// Makes the next pause the shortest.
+    pub(super) fn on_connected(&mut self) {
+        self.doublings = 0;
+    }
+
     /// Makes the next pause the longest, because the node may need the connection's place for another client.
     pub(super) fn on_go_away(&mut self) {
         self.doublings = DOUBLINGS_MAX;
@@ -43,20 +46,12 @@ impl SlotWatches {
 }
 
 impl Submitter {
-    /// Notes that a node supports watches. Follows [`Submitter::on_connected`].
-    pub(crate) fn enable_watches(&mut self, slot: usize) {
-        self.has_watches = true;
-        let watches = &mut self.slots[slot].watches;
-        watches.is_supported = true;
-        watches.doublings = 0;
-    }
-
     /// Whether a connection holds watches, and no waiting submit is about to use it.
     #[cfg(feature = "client")]
     pub(crate) fn is_standby(&self, slot: usize) -> bool {
         let mut used =
             self.waiting_shards.iter().map(|shard| self.slots.of_shard(self.routes[shard].leader.member, *shard));
-        self.slots[slot].watches.is_supported && used.all(|used| used != slot)
+        self.slots[slot].is_ready() && used.all(|used| used != slot)
     }
 
     /// Plans the watches for a shard's first submit.
@@ -70,9 +65,7 @@ impl Submitter {
     /// Plans all watches of a slot, for its next connection.
     pub(super) fn reset_watches(&mut self, slot: usize) {
         let shards = self.routes.keys().copied().filter(|shard| self.slots.serves(slot, *shard)).collect();
-        let watches = &mut self.slots[slot].watches;
-        watches.missing = shards;
-        watches.is_supported = false;
+        self.slots[slot].watches.missing = shards;
     }
 
     /// Delays the next connection for watches, because one has ended or failed.
@@ -87,9 +80,9 @@ impl Submitter {
         if now >= self.watch_dial_at(slot) {
             self.connect(slot, now);
         }
-        let watches = &mut self.slots[slot].watches;
-        while watches.is_supported
-            && let Some(shard) = watches.missing.pop()
+        let state = &mut self.slots[slot];
+        while state.is_ready()
+            && let Some(shard) = state.watches.missing.pop()
         {
             let after = self.routes[&shard].newest_term;
             sink.push(slot, &Request::Leadership { request: WATCH | u64::from(shard.0), shard, after }, &[]);
@@ -100,11 +93,7 @@ impl Submitter {
     pub(super) fn watch_dial_at(&self, slot: usize) -> Time {
         let state = &self.slots[slot];
         let is_missing = state.phase == SlotPhase::Closed && !state.watches.missing.is_empty();
-        if is_missing && self.has_watches && !self.pending.is_empty() {
-            state.watches.dial_at.max(state.reconnect_at)
-        } else {
-            Time::NEVER
-        }
+        if is_missing && !self.pending.is_empty() { state.watches.dial_at.max(state.reconnect_at) } else { Time::NEVER }
     }
 
     /// Handles the answer to a watch: the slot's member leads, and has committed an entry of its term.
@@ -126,8 +115,7 @@ impl Submitter {
             return;
         }
         if route.has_in_flight() {
-            // Submits without a term cannot be looked up. Only their node can tell what became of them.
-            if !self.slots[former].has_terms() || term.is_none_or(|term| term >= status.term) {
+            if term.is_none_or(|term| term >= status.term) {
                 return;
             }
             self.doubt_shard(shard, former, now);

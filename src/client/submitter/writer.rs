@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 
 use super::Submitter;
 use crate::client::submit::{Completion, SubmitError, SubmitOutcome};
-use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time, Timestamp};
-use crate::wire::client::EarlierMember;
+use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time, Timestamp, crc32c};
 
 /// The reason why a writer does not open, does not take a record, or has not committed it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,13 +32,13 @@ pub enum WriterError {
          cluster without `engine.streams`"
     )]
     Unsuitable { shard: ShardId },
-    /// A member runs a release without writers, or keeps the way back to one.
+    /// A leader of release 0.1.3 has a member that runs a release without writers, or keeps the way back to one.
     #[error(
         "node {node} runs a release without writers, or holds the way back to one; upgrade it, and restart it after \
          `plimsoll way-back unhold` and without `compatible_with`"
     )]
     EarlierRelease { node: NodeId },
-    /// The leader does not know the release of a member.
+    /// A leader of release 0.1.3 does not know the release of a member.
     #[error("node {node} has not connected since the upgrade, and may lack writers; start it, or remove it")]
     UnknownRelease { node: NodeId },
     /// The record's number leaves a gap, or is 0. The writer has not taken the record.
@@ -55,6 +54,15 @@ pub enum WriterError {
     #[cfg(feature = "client")]
     #[error(transparent)]
     Client(#[from] crate::client::ClientError),
+}
+
+/// Decodes the body with which a leader of release 0.1.3 refuses a shard's first writer. It has three `u64`: a member,
+/// 1 if the leader knows that member's release, and a checksum of both.
+pub(super) fn decode_refusal(body: &[u8]) -> Option<WriterError> {
+    let [node, is_known, crc]: [u64; 3] = bytemuck::try_pod_read_unaligned(body).ok()?;
+    let node = NodeId(node.try_into().ok()?);
+    let error = if is_known == 1 { WriterError::EarlierRelease { node } } else { WriterError::UnknownRelease { node } };
+    (crc == u64::from(crc32c(&body[..16]))).then_some(error)
 }
 
 fn describe(outcome: SubmitOutcome) -> String {
@@ -268,18 +276,16 @@ impl WriterQueue {
         let is_lasting = matches!(outcome, SubmitOutcome::LogFull | SubmitOutcome::Invalid | SubmitOutcome::Forbidden);
         if is_lasting || self.waiting_since.is_some_and(|since| now.since(since) >= submitter.options.deadline) {
             self.waiting_since = None;
-            self.error = Some(self.error_of(outcome, submitter.earlier_member.take()));
+            self.error = Some(submitter.refusal.take().unwrap_or_else(|| self.error_of(outcome)));
         }
     }
 
-    fn error_of(&self, outcome: SubmitOutcome, earlier: Option<EarlierMember>) -> WriterError {
+    fn error_of(&self, outcome: SubmitOutcome) -> WriterError {
         let shard = self.shard;
-        match earlier {
-            Some(EarlierMember { node, is_known: true }) => WriterError::EarlierRelease { node },
-            Some(EarlierMember { node, is_known: false }) => WriterError::UnknownRelease { node },
-            None if !self.is_opening() => WriterError::Stalled { shard, number: self.committed + 1, outcome },
-            None if outcome == SubmitOutcome::Invalid => WriterError::Unsuitable { shard },
-            None => WriterError::NotOpened { shard, outcome },
+        match outcome {
+            _ if !self.is_opening() => WriterError::Stalled { shard, number: self.committed + 1, outcome },
+            SubmitOutcome::Invalid => WriterError::Unsuitable { shard },
+            _ => WriterError::NotOpened { shard, outcome },
         }
     }
 }

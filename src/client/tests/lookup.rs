@@ -6,18 +6,14 @@ use super::reader::entry_of;
 use super::*;
 use crate::log::record::{RecordHeader, RecordKind};
 
-/// A node that knows terms, and its client.
+/// Accepts a client for a script that reports the node's status.
 fn accept(fake: &FakeNode) -> FakeConnection {
-    let mut end = FakeConnection::accept_with(&fake.listener, fake.member.0.0, 2);
-    let ReceivedRequest::Addresses { request } = end.next() else { panic!("another request came first") };
-    let list = format!("{}={}", fake.member.0, fake.member.1);
-    end.reply(&Reply::Addresses { request, list: &list }, list.as_bytes());
-    end
+    FakeConnection { leads: false, ..FakeConnection::accept(&fake.listener, fake.member.0.0) }
 }
 
 impl FakeConnection {
     /// Says that the node leads in this term, and that its log ends with `last`.
-    pub(super) fn lead(&mut self, term: u64, last: u64) {
+    fn lead(&mut self, term: u64, last: u64) {
         let status = ShardStatus { shard: ShardId(1), leader: Some(NodeId(2)), ..ShardStatus::of_leader(term, last) };
         let asked = self.next();
         assert!(matches!(asked, ReceivedRequest::Status { .. }), "{asked:?}");

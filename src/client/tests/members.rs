@@ -2,14 +2,9 @@
 
 use super::*;
 
-/// Runs a node that answers the client's request for addresses with `list`, and then its script.
+/// Runs a node that reports the addresses in `list`, and then its script.
 fn play_listing(fake: FakeNode, list: String, script: impl FnOnce(FakeConnection) + Send + 'static) -> JoinHandle<()> {
-    std::thread::spawn(move || {
-        let mut end = FakeConnection::accept_with(&fake.listener, fake.member.0.0, 2);
-        let ReceivedRequest::Addresses { request } = end.next() else { panic!("another request came first") };
-        end.reply(&Reply::Addresses { request, list: &list }, list.as_bytes());
-        script(end);
-    })
+    std::thread::spawn(move || script(FakeConnection::accept_with(&fake.listener, welcome(fake.member.0.0), &list)))
 }
 
 #[test]
@@ -17,7 +12,6 @@ fn client_reaches_a_leader_whose_address_only_the_nodes_know() {
     let (one, two) = (fake(1), fake(2));
     let (members, list) = ([one.member], format!("2={}", two.member.1));
     let follower = play_listing(one, list, |mut end| {
-        end.lead(3, 1);
         let asked = end.next();
         end.outcome(&asked, wire::Outcome::NotLeader { leader: Some(NodeId(2)) });
         end.wait_until_closed();
@@ -50,10 +44,12 @@ fn a_reader_continues_on_a_node_that_it_was_not_opened_with() {
 
 #[test]
 fn configured_addresses_win_over_learned_ones() {
-    let (mut client, node) = connect(options(&[]), |end, _| end.wait_until_closed());
-    let configured = client.options.members[0].1.to_string();
+    let one = fake(1);
+    let members = [one.member];
+    let node = play_listing(one, "1=db1:7200,2=db2:7200".to_owned(), FakeConnection::wait_until_closed);
+    let mut client = Client::connect(options(&members)).unwrap();
+    let configured = members[0].1.to_string();
     let addresses = |client: &Client| client.options.members.iter().map(|(_, it)| it.to_string()).collect::<Vec<_>>();
-    client.learn_addresses(0, "1=db1:7200,2=db2:7200").unwrap();
     assert_eq!(addresses(&client), [&configured, "db2:7200"]);
     client.learn_addresses(0, "2=db9:7200,3=db3:7200").unwrap();
     assert_eq!(addresses(&client), [&configured, "db9:7200", "db3:7200"], "the node has moved");
@@ -98,16 +94,8 @@ fn early_addresses_leave_the_slots_in_order() {
     let one = fake(1);
     let members = [one.member];
     let node = std::thread::spawn(move || {
-        let (stream, _) = one.listener.accept().unwrap();
-        let mut end = FakeConnection { stream, asked: VecDeque::new(), frames: 0 };
-        end.frame();
-        let (node, store, lane, extensions) = (NodeId(1), StoreId(1), LaneId(0), Extensions::CLIENT);
-        let welcome = Greeting::Welcome(Welcome { node, store, lane, lanes: 2, shards: 4, extensions });
-        let list = "2=db2:7200";
-        let mut head = FrameBuilder::new(FrameKind::Reply);
-        head.push(&Reply::Addresses { request: 1, list }.encode(list.len()), list.len());
-        end.stream.write_all(&[&welcome.encode(), head.finish(), list.as_bytes()].concat()).unwrap();
-        end.wait_until_closed();
+        FakeConnection::accept_with(&one.listener, Welcome { lanes: 2, ..welcome(1) }, "2=db2:7200")
+            .wait_until_closed();
     });
     let client = Client::connect(options(&members)).unwrap();
     for (member, lane) in [(0, 0), (0, 1), (1, 0), (1, 1)] {

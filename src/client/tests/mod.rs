@@ -19,8 +19,9 @@ use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, FRAME_HEADER_BYTES, RECORD_BYTES_MA
 use crate::log::record::payload_crc;
 use crate::raft::Role;
 use crate::support::PATIENCE;
-use crate::types::{ClusterId, EntryId, Index, LaneId, StoreId, Term, Timestamp};
+use crate::types::{ClusterId, EntryId, FoundingId, Index, LaneId, StoreId, Term, Timestamp};
 use crate::wire::client::{self as wire, Reply, Request, ShardStatus};
+use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::hello::{Extensions, Greeting, HelloError, Versions, Welcome};
 
@@ -53,7 +54,10 @@ enum ReceivedRequest {
     ReadIndex {
         request: u64,
     },
-    Addresses {
+    Health {
+        request: u64,
+    },
+    Latencies {
         request: u64,
     },
 }
@@ -66,7 +70,8 @@ impl ReceivedRequest {
             | ReceivedRequest::Status { request }
             | ReceivedRequest::Transfer { request }
             | ReceivedRequest::ReadIndex { request }
-            | ReceivedRequest::Addresses { request } => *request,
+            | ReceivedRequest::Health { request }
+            | ReceivedRequest::Latencies { request } => *request,
         }
     }
     fn payload(&self) -> &[u8] {
@@ -80,29 +85,34 @@ impl ReceivedRequest {
 struct FakeConnection {
     stream: TcpStream,
     asked: VecDeque<ReceivedRequest>,
+    /// Number of frames with a request for the script.
     frames: usize,
+    /// Whether the node says by itself that it leads in term 3, when a client asks before its submits.
+    leads: bool,
+}
+
+/// Returns the welcome of a node whose cluster is founded.
+fn welcome(node: u32) -> Welcome {
+    let origin = Origin { founding: FoundingId::new(1), ..Origin::UNKNOWN };
+    let extensions = Extensions { origin, ..Extensions::CLIENT };
+    Welcome { node: NodeId(node), store: StoreId(1), lane: LaneId(0), lanes: 1, shards: 4, extensions }
 }
 
 impl FakeConnection {
-    /// Accepts a client like a node of the first wire version.
     fn accept(listener: &TcpListener, node: u32) -> FakeConnection {
-        FakeConnection::accept_with(listener, node, 1)
+        FakeConnection::accept_with(listener, welcome(node), &format!("{node}={}", listener.local_addr().unwrap()))
     }
 
-    fn accept_with(listener: &TcpListener, node: u32, wire_max: u8) -> FakeConnection {
+    /// Accepts a client, and sends the addresses in `list` together with the welcome.
+    fn accept_with(listener: &TcpListener, welcome: Welcome, list: &str) -> FakeConnection {
         let (stream, _) = listener.accept().unwrap();
-        let mut end = FakeConnection { stream, asked: VecDeque::new(), frames: 0 };
+        let mut end = FakeConnection { stream, asked: VecDeque::new(), frames: 0, leads: true };
         let Greeting::Hello(hello) = Greeting::decode(&end.frame()).unwrap() else { panic!("no hello") };
         assert_eq!((hello.cluster, hello.node), (CLUSTER, None));
-        let welcome = Welcome {
-            node: NodeId(node),
-            store: StoreId(1),
-            lane: hello.lane,
-            lanes: 1,
-            shards: 4,
-            extensions: Extensions { versions: Versions { wire_max, ..Versions::OWN }, ..Extensions::CLIENT },
-        };
-        end.stream.write_all(&Greeting::Welcome(welcome).encode()).unwrap();
+        let mut head = FrameBuilder::new(FrameKind::Reply);
+        head.push(&Reply::Addresses { request: 0, list }.encode(list.len()), list.len());
+        let welcome = Greeting::Welcome(welcome).encode();
+        end.stream.write_all(&[&welcome, head.finish(), list.as_bytes()].concat()).unwrap();
         end
     }
 
@@ -112,42 +122,45 @@ impl FakeConnection {
         let len_bytes = frame::frame_len(bytes.first_chunk().unwrap()).unwrap();
         bytes.resize(len_bytes, 0);
         self.stream.read_exact(&mut bytes[FRAME_HEADER_BYTES..]).unwrap();
-        self.frames += 1;
         bytes
     }
 
     fn next(&mut self) -> ReceivedRequest {
         while self.asked.is_empty() {
-            let frame = self.frame();
-            for request in crate::wire::client::decode_requests(&frame).unwrap() {
-                self.asked.push_back(match request {
-                    Request::Submit(it) => {
-                        let payload = it.payload.to_vec();
-                        assert_eq!(it.payload_crc, payload_crc(&payload));
-                        let wire::SubmitRequest {
-                            request, shard, timestamp, session, serial, more_bytes, term, ..
-                        } = it;
-                        ReceivedRequest::Submit {
-                            request,
-                            shard,
-                            timestamp,
-                            session,
-                            serial,
-                            more_bytes,
-                            term,
-                            payload,
-                        }
-                    }
-                    Request::Read { request, from, wait, .. } => ReceivedRequest::Read { request, from, wait },
-                    Request::Status { request, .. } => ReceivedRequest::Status { request },
-                    Request::Transfer { request, .. } => ReceivedRequest::Transfer { request },
-                    Request::ReadIndex { request, .. } => ReceivedRequest::ReadIndex { request },
-                    Request::Addresses { request, .. } => ReceivedRequest::Addresses { request },
-                    other => unreachable!("no test sends {other:?}"),
-                });
-            }
+            self.receive();
         }
         self.asked.pop_front().unwrap()
+    }
+
+    /// Reads a frame, and keeps the requests that a script answers.
+    fn receive(&mut self) {
+        let frame = self.frame();
+        for request in crate::wire::client::decode_requests(&frame).unwrap() {
+            if let Request::Status { request, .. } = request
+                && self.leads
+                && submitter::is_question(request)
+            {
+                self.reply(&Reply::Status { request, status: ShardStatus::of_leader(3, 0) }, &[]);
+                continue;
+            }
+            self.asked.push_back(match request {
+                Request::Submit(it) => {
+                    let payload = it.payload.to_vec();
+                    assert_eq!(it.payload_crc, payload_crc(&payload));
+                    let wire::SubmitRequest { request, shard, timestamp, session, serial, more_bytes, term, .. } = it;
+                    ReceivedRequest::Submit { request, shard, timestamp, session, serial, more_bytes, term, payload }
+                }
+                Request::Read { request, from, wait, .. } => ReceivedRequest::Read { request, from, wait },
+                Request::Status { request, .. } => ReceivedRequest::Status { request },
+                Request::Transfer { request, .. } => ReceivedRequest::Transfer { request },
+                Request::ReadIndex { request, .. } => ReceivedRequest::ReadIndex { request },
+                Request::Health { request, .. } => ReceivedRequest::Health { request },
+                Request::Latencies { request, .. } => ReceivedRequest::Latencies { request },
+                Request::Addresses { .. } | Request::Leadership { .. } | Request::Chain { .. } => continue,
+                other => unreachable!("no test sends {other:?}"),
+            });
+        }
+        self.frames += usize::from(!self.asked.is_empty());
     }
 
     fn reply(&mut self, reply: &Reply<'_>, body: &[u8]) {
@@ -192,6 +205,14 @@ fn play<T: Send + 'static>(
         let end = FakeConnection::accept(&fake.listener, fake.member.0.0);
         script(end, fake.listener)
     })
+}
+
+/// Answers each hello with these bytes, until the listener is shut down.
+fn greet_all(listener: &TcpListener, answer: &[u8]) {
+    while let Ok((mut stream, _)) = listener.accept() {
+        // The client may give up meanwhile.
+        let _ = stream.read_exact(&mut [0; 96]).and_then(|()| stream.write_all(answer));
+    }
 }
 
 /// Runs a script as the only node, and connects a client to it.
@@ -268,7 +289,7 @@ fn submits_are_coalesced_and_each_has_its_end() {
     let (mut client, node) = connect(options(&[]), |mut end, _| {
         settle_at(&mut end);
         let asked: Vec<_> = (0..3).map(|_| end.next()).collect();
-        assert_eq!(end.frames, 3, "the hello, the first submit, and one frame for all later submits");
+        assert_eq!(end.frames, 2, "the first submit, and one frame for all later submits");
         assert_eq!(asked.iter().map(ReceivedRequest::payload).collect::<Vec<_>>(), [b"a", b"b", b"c"]);
         for (at, asked) in asked.iter().enumerate().rev() {
             end.commit(asked, 10 + at as u64);
@@ -338,22 +359,24 @@ fn overtaken_submits_are_not_retried() {
 }
 
 #[test]
-fn after_a_lost_connection_to_an_old_node_the_outcome_is_unknown() {
-    let (one, two) = (fake(1), fake(2));
-    let members = [one.member, two.member];
-    let first = play(one, |mut end, _| drop((end.next(), end)));
-    let mut client = connect_to_first(&members);
-    let second = play(two, |mut end, _| {
-        let asked = end.next();
-        assert_eq!(asked.payload(), b"b", "a submit that was sent is not retried");
-        end.commit(&asked, 1);
+fn node_before_0_1_3_is_refused_and_the_other_nodes_are_used() {
+    let (old, two) = (fake(1), fake(2));
+    let members = [old.member, two.member];
+    let node = play(two, |mut end, _| {
+        settle_at(&mut end);
         end.wait_until_closed();
     });
-    submit(&mut client, b"a");
-    assert_eq!(ends(&mut client, 1)[0].1, SubmitOutcome::Unknown);
-    submit(&mut client, b"b");
-    assert_eq!(ends(&mut client, 1)[0].1, committed(1, b'b'));
-    finish(client, [first, second]);
+    let versions = Versions { wire_max: 6, ..Versions::OWN };
+    let greeting =
+        Greeting::Welcome(Welcome { extensions: Extensions { versions, ..Extensions::CLIENT }, ..welcome(1) });
+    let listener = old.listener.try_clone().unwrap();
+    let old_node = std::thread::spawn(move || greet_all(&listener, &greeting.encode()));
+    let mut client = Client::connect(options(&members)).unwrap();
+    let error = client.status(NodeId(1), ShardId(1), PATIENCE).unwrap_err().to_string();
+    assert!(error.contains("wire version 6") && error.contains("upgrade that node to 0.1.3 first"), "{error}");
+    settle(&mut client);
+    rustix::net::shutdown(&old.listener, rustix::net::Shutdown::Both).unwrap();
+    finish(client, [node, old_node]);
 }
 
 #[test]
@@ -427,23 +450,25 @@ fn disconnected_client_reconnects_for_its_next_request() {
 
 #[test]
 fn strict_client_withdraws_submits_after_a_failure() {
-    let (mut client, node) = connect(ClientOptions { strict_order: true, ..options(&[]) }, |mut end, listener| {
-        drop((end.next(), end));
-        let mut end = FakeConnection::accept(&listener, 1);
+    let (mut client, node) = connect(ClientOptions { strict_order: true, ..options(&[]) }, |mut end, _| {
+        settle_at(&mut end);
+        let asked = end.next();
+        end.outcome(&asked, wire::Outcome::LogFull);
         let asked = end.next();
         assert_eq!(asked.payload(), b"c");
         end.commit(&asked, 1);
         end.wait_until_closed();
     });
+    settle(&mut client);
     submit(&mut client, b"a");
     client.flush();
     submit(&mut client, b"b");
-    // Submits since the last flush must be unsent when the connection is lost.
+    // Submits since the last flush must be unsent when the rejection arrives.
     while client.submitter.completions.is_empty() {
         client.poll_io(Instant::now() + PATIENCE);
     }
     let outcomes: Vec<_> = ends(&mut client, 2).into_iter().map(|(_, outcome)| outcome).collect();
-    assert_eq!(outcomes, [SubmitOutcome::Unknown, SubmitOutcome::Withdrawn]);
+    assert_eq!(outcomes, [SubmitOutcome::LogFull, SubmitOutcome::Withdrawn]);
     submit(&mut client, b"c");
     assert_eq!(ends(&mut client, 1)[0].1, committed(1, b'c'));
     finish(client, [node]);
@@ -474,29 +499,12 @@ fn rejections_and_invalid_greetings_are_reported() {
             "its cluster has another name",
         ),
         (b"HTTP/1.1 400 Bad Request\r\n\r\nand some more".to_vec(), "not a frame"),
-        (
-            Greeting::Welcome(Welcome {
-                node: NodeId(5),
-                store: StoreId(1),
-                lane: LaneId(0),
-                lanes: 1,
-                shards: 1,
-                extensions: Extensions::CLIENT,
-            })
-            .encode()
-            .to_vec(),
-            "node 5 answers there",
-        ),
+        (Greeting::Welcome(welcome(5)).encode().to_vec(), "node 5 answers there"),
     ] {
         let one = fake(1);
         one.listener.set_nonblocking(false).unwrap();
         let error = std::thread::scope(|scope| {
-            scope.spawn(|| {
-                while let Ok((mut stream, _)) = one.listener.accept() {
-                    // The client may give up meanwhile.
-                    let _ = stream.read_exact(&mut [0; 96]).and_then(|()| stream.write_all(&say));
-                }
-            });
+            scope.spawn(|| greet_all(&one.listener, &say));
             let deadline = Duration::from_millis(300);
             let error = Client::connect(ClientOptions { deadline, ..options(&[one.member]) }).unwrap_err().to_string();
             // Ends the loop. The port stays in use until the client is gone.

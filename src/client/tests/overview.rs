@@ -5,6 +5,18 @@ use std::sync::{Arc, Barrier};
 use super::*;
 use crate::client::overview::Overview;
 
+/// Answers a request of an overview like a leader.
+fn answer(end: &mut FakeConnection, asked: &ReceivedRequest) {
+    match *asked {
+        ReceivedRequest::Health { request } => {
+            let reply = Reply::Records { request, next: Index::ZERO, commit: Index::ZERO, records: &[] };
+            end.reply(&reply, &wire::HealthReport::default().encode());
+        }
+        ReceivedRequest::Latencies { request } => end.reply(&Reply::Latencies { request, stages: &[] }, &[]),
+        _ => end.reply(&Reply::Status { request: asked.request(), status: ShardStatus::of_leader(1, 5) }, &[]),
+    }
+}
+
 /// No node answers before every node has the requests for all shards. A client that waits for each answer in turn
 /// would spend a deadline on each node, or on each shard.
 #[test]
@@ -15,10 +27,11 @@ fn overview_asks_all_nodes_about_all_shards_at_once() {
     let nodes = fakes.map(|fake| {
         let barrier = Arc::clone(&barrier);
         play(fake, move |mut end, _listener| {
-            end.asked = (0..4).map(|_| end.next()).collect();
+            // Two requests for each shard, and one for the latencies.
+            end.asked = (0..9).map(|_| end.next()).collect();
             barrier.wait();
             while let Some(asked) = end.next_or_closed() {
-                end.reply(&Reply::Status { request: asked.request(), status: ShardStatus::of_leader(1, 5) }, &[]);
+                answer(&mut end, &asked);
             }
         })
     });

@@ -35,25 +35,34 @@ fn outcome_after_deadline(client: &mut Client) -> SubmitOutcome {
 }
 
 #[test]
-fn outcome_after_a_deadline_tells_if_the_record_was_sent() {
+fn record_that_was_sent_and_cannot_be_looked_up_ends_at_the_deadline() {
     let (arrived, arrivals) = channel();
-    let (paused, pauses) = channel();
     let (mut client, node) = connect(options(&[]), move |mut end, listener| {
         assert_eq!(end.next().payload(), b"a");
         arrived.send(()).unwrap();
-        let mut again = FakeConnection::accept(&listener, 1);
         end.wait_until_closed();
-        let asked = again.next();
+        listener
+    });
+    submit(&mut client, b"a");
+    await_arrival(&mut client, &arrivals);
+    client.created -= client.options.deadline;
+    poll_until(&mut client, "the lookup begins", |client| client.submitter.is_looking_up(ShardId(1)));
+    let _silent = node.join().unwrap();
+    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::Deadline);
+}
+
+#[test]
+fn record_that_was_never_accepted_is_not_in_doubt_at_the_deadline() {
+    let (arrived, arrivals) = channel();
+    let (paused, pauses) = channel();
+    let (mut client, node) = connect(options(&[]), move |mut end, listener| {
+        let asked = end.next();
         assert_eq!(asked.payload(), b"b");
         arrived.send(()).unwrap();
         pauses.recv().unwrap();
         drop(listener);
-        again.outcome(&asked, wire::Outcome::NotLeader { leader: None });
+        end.outcome(&asked, wire::Outcome::NotLeader { leader: None });
     });
-    submit(&mut client, b"a");
-    await_arrival(&mut client, &arrivals);
-    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::Deadline, "sent and never answered");
-
     submit(&mut client, b"b");
     await_arrival(&mut client, &arrivals);
     // The node answers and closes while the client does not run, so the client cannot send the record again.
@@ -61,7 +70,7 @@ fn outcome_after_a_deadline_tells_if_the_record_was_sent() {
     node.join().unwrap();
     let failures = client.slots[0].failures;
     poll_until(&mut client, "the connection ends", |client| client.slots[0].failures > failures);
-    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::NotLeader { leader: None }, "never accepted");
+    assert_eq!(outcome_after_deadline(&mut client), SubmitOutcome::NotLeader { leader: None });
 }
 
 /// Regression: the kernel kept sending an abandoned record while the node's end was open. It arrived minutes later,
@@ -72,6 +81,7 @@ fn abandoned_record_does_not_arrive_later() {
     let (arrived, arrivals) = channel();
     let (given_up, abandoned) = channel();
     let (mut client, node) = connect(options(&[]), move |mut end, listener| {
+        settle_at(&mut end);
         end.stream.peek(&mut [0]).unwrap();
         arrived.send(()).unwrap();
         abandoned.recv().unwrap();
@@ -86,9 +96,11 @@ fn abandoned_record_does_not_arrive_later() {
             }
         }
     });
+    settle(&mut client);
     submit(&mut client, &vec![1; RECORD_BYTES]);
+    client.flush();
     await_arrival(&mut client, &arrivals);
-    let outcome = SubmitOutcome::NotLeader { leader: None };
+    let outcome = SubmitOutcome::Busy(wire::BusyReason::Other);
     assert_eq!(outcome_after_deadline(&mut client), outcome, "no node can have a record that was not sent whole");
     given_up.send(()).unwrap();
     let (came, broken) = node.join().unwrap();

@@ -39,8 +39,10 @@ fn serve_reads(mut end: FakeConnection, entries: Vec<Vec<u8>>) {
 
 impl FakeConnection {
     pub(super) fn next_or_closed(&mut self) -> Option<ReceivedRequest> {
-        let closed = self.asked.is_empty() && self.stream.peek(&mut [0]).unwrap_or(0) == 0;
-        (!closed).then(|| self.next())
+        while self.asked.is_empty() && self.stream.peek(&mut [0]).unwrap_or(0) > 0 {
+            self.receive();
+        }
+        self.asked.pop_front()
     }
 }
 
@@ -93,7 +95,7 @@ fn a_reader_gives_whole_records() {
 }
 
 #[test]
-fn reader_continues_where_an_earlier_node_has_cut_a_record() {
+fn reader_continues_where_a_log_begins_inside_a_record() {
     let (client, node) = connect(options(&[]), |mut end, _| {
         while let Some(asked) = end.next_or_closed() {
             match asked {

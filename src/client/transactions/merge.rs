@@ -174,12 +174,10 @@ impl StreamMerge {
     fn search(&mut self, logs: &mut impl StreamLogs) -> Result<(), TransactionReadError> {
         let mut extents = BTreeMap::from([(REGISTRY_SHARD, logs.extent(REGISTRY_SHARD)?)]);
         let base = &extents[&REGISTRY_SHARD].base;
-        let mut covered = base.scanned;
         self.learn(base.registry.as_ref());
-        if let Some((registry, scanned)) = logs.registry()? {
-            self.learn(Some(&registry));
-            covered = covered.max(scanned);
-        }
+        let (registry, scanned) = logs.registry()?;
+        self.learn(Some(&registry));
+        let covered = base.scanned.max(scanned);
         for &stream in self.floors.keys().filter(|stream| **stream != REGISTRY_SHARD) {
             extents.insert(stream, logs.extent(stream)?);
         }

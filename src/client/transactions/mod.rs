@@ -121,7 +121,7 @@ impl TransactionReader {
     }
 
     fn new(reader: Reader) -> Result<TransactionReader, TransactionReadError> {
-        if reader.client.has_streams() == Some(false) {
+        if !reader.client.has_streams() {
             return Err(TransactionReadError::NoStreams);
         }
         Ok(TransactionReader {
@@ -200,8 +200,8 @@ impl TransactionReader {
 
 /// The committed logs of a cluster's streams.
 trait StreamLogs {
-    /// Returns a recent registry and the last entry of shard 0 that it covers. `None` if the nodes cannot report it.
-    fn registry(&mut self) -> Result<Option<(Registry, Index)>, ClientError>;
+    /// Returns a recent registry and the last entry of shard 0 that it covers.
+    fn registry(&mut self) -> Result<(Registry, Index), ClientError>;
 
     /// Returns the entries that the longest log of a shard holds.
     fn extent(&mut self, shard: ShardId) -> Result<StreamExtent, ClientError>;

@@ -14,7 +14,7 @@ use crate::watermark::encoding::{Decoder, RecordBound};
 use crate::watermark::epochs::Registry;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
 use crate::wire::attach::history_of;
-use crate::wire::client::{BUNDLES_SINCE, Request};
+use crate::wire::client::Request;
 
 /// Reads all streams through the connections of one reader.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl RemoteLogs {
     /// Returns the cluster's history, if some node states it within `timeout`.
     pub(super) fn history(&mut self, timeout: Duration) -> Result<u64, ClientError> {
         check_process(self.reader.client.generation)?;
-        let what = "no node knows the cluster's history yet; start all nodes, and upgrade nodes of release 0.1.0";
+        let what = "no node knows the cluster's history yet; start all nodes";
         let founding = self.reader.client.await_founding(timeout);
         founding.map(history_of).ok_or_else(|| ClientError::AllFailed(what.to_owned()))
     }
@@ -109,17 +109,12 @@ impl RemoteLogs {
         let malformed = || ClientError::malformed(node, format!("the base of shard {shard} is no stream's"));
         let base = base.ok_or_else(malformed)?;
         let mut extent = StreamExtent { first: next.max(Index(1)), commit, base, last_dropped: None };
-        if extent.first > Index(1) && self.knows_bundles(node) {
+        if extent.first > Index(1) {
             let answer = self.ask(node, shard, timeout, |request| Request::DroppedRecords { request, shard })?;
             let bound = RecordBound::decode(&mut Decoder(&answer.bytes));
             extent.last_dropped = bound.filter(|bound| bound.through.next() >= extent.first).map(|bound| bound.stamp);
         }
         Ok(extent)
-    }
-
-    /// Whether a node knows the requests that came with bundles. An older node would close the connection.
-    fn knows_bundles(&self, node: NodeId) -> bool {
-        self.reader.client.versions(node).is_some_and(|versions| versions.wire_max >= BUNDLES_SINCE)
     }
 
     /// Returns the nodes in the order in which they are asked.
@@ -142,23 +137,20 @@ fn decode_base(bytes: &[u8], shard: ShardId) -> Option<StreamBase> {
 }
 
 impl StreamLogs for RemoteLogs {
-    fn registry(&mut self) -> Result<Option<(Registry, Index)>, ClientError> {
+    fn registry(&mut self) -> Result<(Registry, Index), ClientError> {
         let shard = REGISTRY_SHARD;
         let timeout = self.reader.client.options.deadline;
         let mut errors = Vec::new();
         for node in self.nodes() {
-            if !self.knows_bundles(node) {
-                continue;
-            }
             let answer = self.ask(node, shard, timeout, |request| Request::Registry { request, shard });
             match answer.map(|records| (Registry::decode(&mut Decoder(&records.bytes)), records.next)) {
-                Ok((Some(registry), next)) => return Ok(Some((registry, Index(next.0.saturating_sub(1))))),
+                Ok((Some(registry), next)) => return Ok((registry, Index(next.0.saturating_sub(1)))),
                 Ok((None, _)) => errors.push(ClientError::malformed(node, "an invalid registry")),
                 Err(error) => errors.push(error),
             }
             self.failed.insert(node);
         }
-        if errors.is_empty() { Ok(None) } else { Err(ClientError::combine(errors)) }
+        Err(ClientError::combine(errors))
     }
 
     fn extent(&mut self, shard: ShardId) -> Result<StreamExtent, ClientError> {

@@ -110,7 +110,7 @@ pub(super) fn has_reached(
 
 /// Whether stream 0 has reached an epoch. No transaction of that epoch is safe earlier.
 pub(super) fn has_begun(logs: &mut impl StreamLogs, epoch: Epoch) -> Result<bool, ClientError> {
-    if epoch == Epoch(0) || logs.registry()?.is_some_and(|(registry, _)| registry.open_epoch() >= epoch) {
+    if epoch == Epoch(0) || logs.registry()?.0.open_epoch() >= epoch {
         return Ok(true);
     }
     // The registry may be a lagging node's, and opens an epoch only after the streams have ended the earlier epoch.

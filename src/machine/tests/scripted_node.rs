@@ -14,10 +14,11 @@ use crate::log::record::{FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
 use crate::log::tests::encode_record;
 use crate::machine::{KeyValueStore, Replicated, StateMachine as _};
 use crate::support::PATIENCE;
-use crate::types::{ClusterId, EntryId, Index, NodeId, StoreId, Term};
-use crate::wire::client::{Outcome, Reply, Request, decode_requests};
+use crate::types::{ClusterId, EntryId, FoundingId, Index, NodeId, StoreId, Term};
+use crate::wire::client::{HealthReport, Outcome, Reply, Request, ShardStatus, decode_requests};
+use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
-use crate::wire::hello::{Extensions, Greeting, Versions, Welcome};
+use crate::wire::hello::{Extensions, Greeting, Welcome};
 
 /// The committed entries of the shard.
 #[derive(Default)]
@@ -85,7 +86,7 @@ impl ScriptedLog {
         marker
     }
 
-    /// Returns the frame that answers a request.
+    /// Returns the frame that answers a request, or nothing.
     fn answer(&mut self, request: &Request<'_>) -> Vec<u8> {
         match *request {
             Request::Read { request, from, wait, .. } => self.answer_read(request, from, wait),
@@ -95,7 +96,15 @@ impl ScriptedLog {
                 let outcome = Outcome::Committed { id: EntryId { term: Term(1), index }, timestamp: submit.timestamp };
                 frame_of(&Reply::Outcome { request: submit.request, outcome }, &[])
             }
-            other => unreachable!("no copy sends {other:?} to a node of the first wire version"),
+            Request::Status { request, .. } => {
+                frame_of(&Reply::Status { request, status: ShardStatus::of_leader(1, self.last().0) }, &[])
+            }
+            Request::Health { request, .. } => {
+                let reply = Reply::Records { request, next: Index::ZERO, commit: Index::ZERO, records: &[] };
+                frame_of(&reply, &HealthReport::default().encode())
+            }
+            Request::Addresses { .. } | Request::Leadership { .. } => Vec::new(),
+            other => unreachable!("no copy sends {other:?}"),
         }
     }
 
@@ -119,10 +128,10 @@ impl ScriptedLog {
 
 type Script = dyn FnMut(&mut ScriptedLog, &Request<'_>) + Send;
 
-/// The log, and the script that runs before each answer.
+/// The log, and the script that runs before each read, read index and submit.
 type SharedScript = Arc<Mutex<(ScriptedLog, Box<Script>)>>;
 
-/// Opens a new copy on a node with this log. The node has the first wire version, and so reports no released index.
+/// Opens a new copy on a node with this log. The node reports no released index and no stored state.
 pub(super) fn open_copy(
     log: ScriptedLog,
     script: impl FnMut(&mut ScriptedLog, &Request<'_>) + Send + 'static,
@@ -145,14 +154,19 @@ pub(super) fn open_copy(
 /// Answers requests until the connection ends.
 fn serve(mut stream: TcpStream, shared: &SharedScript) -> std::io::Result<()> {
     let Greeting::Hello(hello) = Greeting::decode(&read_frame(&mut stream)?).unwrap() else { panic!("no hello") };
-    let extensions = Extensions { versions: Versions { wire_max: 1, ..Versions::OWN }, ..Extensions::CLIENT };
+    let origin = Origin { founding: FoundingId::new(1), ..Origin::UNKNOWN };
+    let extensions = Extensions { origin, ..Extensions::CLIENT };
     let welcome = Welcome { node: NodeId(1), store: StoreId(1), lane: hello.lane, lanes: 1, shards: 4, extensions };
     stream.write_all(&Greeting::Welcome(welcome).encode())?;
+    let list = format!("1={}", stream.local_addr()?);
+    stream.write_all(&frame_of(&Reply::Addresses { request: 0, list: &list }, list.as_bytes()))?;
     loop {
         let frame = read_frame(&mut stream)?;
         for request in decode_requests(&frame).unwrap() {
             let (log, script) = &mut *shared.lock().unwrap();
-            script(log, &request);
+            if matches!(request, Request::Read { .. } | Request::ReadIndex { .. } | Request::Submit(_)) {
+                script(log, &request);
+            }
             stream.write_all(&log.answer(&request))?;
         }
     }

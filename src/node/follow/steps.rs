@@ -131,7 +131,7 @@ impl StepCopier {
 
     /// Asks where the shards begin that no engine reads.
     fn ask_bases(&mut self, summary: &StepSummary) -> Result<(), StepFailure> {
-        let has_streams = self.client()?.has_streams() != Some(false);
+        let has_streams = self.client()?.has_streams();
         for (at, _) in
             summary.charters.iter().enumerate().filter(|(_, it)| !has_streams || it.purpose.releases_by_itself())
         {

@@ -4,7 +4,7 @@ use super::{TargetParts, any_message};
 use crate::limits::FRAME_HEADER_BYTES;
 use crate::log::record;
 use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp, crc32c, crc32c_append};
-use crate::wire::client::{self, EarlierMember, HealthReport, Reply, Request, SubmitRequest};
+use crate::wire::client::{self, HealthReport, Reply, Request, SubmitRequest};
 use crate::wire::frame::{self, FrameBuilder, FrameKind};
 use crate::wire::{
     DecodeError, checkpoint, founding, heartbeat, hello, incarnation, peer, rdma_handshake, relay, repair,
@@ -127,7 +127,6 @@ fn try_reply(reply: Reply<'_>) -> [u8; 64] {
             if let Ok(report) = HealthReport::decode(records) {
                 assert_eq!(HealthReport::decode(&report.encode()), Ok(report));
             }
-            assert!(EarlierMember::decode(records).iter().all(|member| member.encode() == records));
             #[cfg(feature = "node")]
             {
                 use crate::types::ChangeStatus;

@@ -55,6 +55,8 @@ pub(super) struct ProducerConnections {
     /// The end of the last fault of a connection.
     pub(super) disturbed_until_ns: u64,
     client: usize,
+    /// Whether watches reach the nodes.
+    carries_watches: bool,
     open: Vec<Option<ProducerConnection>>,
     /// The last connection that each node has accepted.
     accepted: Vec<Option<ClientId>>,
@@ -70,6 +72,9 @@ impl RequestSink for ProducerConnections {
 
     fn push(&mut self, slot: usize, request: &Request<'_>, payload: &[u8]) -> u64 {
         let connection = self.open[slot].as_mut().expect("the submitter uses only connected slots");
+        if matches!(request, Request::Leadership { .. }) && !self.carries_watches {
+            return connection.frames;
+        }
         let mut frame = FrameBuilder::new(FrameKind::Request);
         frame.push(&request.encode(), payload.len());
         let is_submit = matches!(request, Request::Submit(_) | Request::Numbered(_) | Request::OpenWriter { .. });
@@ -89,11 +94,12 @@ impl RequestSink for ProducerConnections {
 }
 
 impl ProducerConnections {
-    pub(super) fn new(client: usize, nodes: usize) -> ProducerConnections {
+    pub(super) fn new(client: usize, nodes: usize, carries_watches: bool) -> ProducerConnections {
         ProducerConnections {
             pushed: Vec::new(),
             disturbed_until_ns: 0,
             client,
+            carries_watches,
             open: (0..nodes).map(|_| None).collect(),
             accepted: vec![None; nodes],
             packets: BTreeMap::new(),

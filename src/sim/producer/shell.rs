@@ -19,14 +19,13 @@ pub(in crate::sim) const OUTSTANDING_MAX: usize = 16;
 pub(in crate::sim) struct SubmitterShell {
     pub(in crate::sim) submitter: Submitter,
     pub(super) connections: ProducerConnections,
-    /// Whether the nodes support watches.
-    watches: bool,
 }
 
 impl SubmitterShell {
+    /// Without `watches`, no watch is ever answered, so the client must search for each new leader.
     pub(in crate::sim) fn new(plan: &Plan, client: usize, strict_order: bool, watches: bool) -> SubmitterShell {
         let submitter = new_submitter(plan, client, options_for(plan, strict_order));
-        SubmitterShell { submitter, connections: ProducerConnections::new(client, plan.nodes), watches }
+        SubmitterShell { submitter, connections: ProducerConnections::new(client, plan.nodes, watches) }
     }
 
     /// Replaces the client's process by a new one. The packets of the former process still arrive.
@@ -39,14 +38,7 @@ impl SubmitterShell {
     pub(in crate::sim) fn deliver(&mut self, env: &mut Environment) {
         while let Some(event) = self.connections.next_event(env) {
             match event {
-                ConnectionEvent::Welcome { node } => {
-                    self.submitter.on_connected(node, true);
-                    self.submitter.enable_chains(node);
-                    if self.watches {
-                        self.submitter.enable_watches(node);
-                    }
-                    self.submitter.enable_writers(node);
-                }
+                ConnectionEvent::Welcome { node } => self.submitter.on_connected(node),
                 ConnectionEvent::Reset { node } => self.close(env, node),
             }
         }

@@ -16,9 +16,6 @@ use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
 
-/// The first wire version with the request for a shard's health.
-pub(crate) const HEALTH_SINCE: u8 = 4;
-
 /// A state that a node observes in itself. The value is the number of its bit in [`HealthReport::symptoms`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Symptom {

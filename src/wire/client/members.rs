@@ -70,10 +70,6 @@ impl ShardMembers {
     }
 }
 
-/// The first wire version with the request for a checked change.
-#[cfg(feature = "client")]
-pub(crate) const CHANGES_SINCE: u8 = 4;
-
 pub(super) fn change_row(change: Option<MemberChange>) -> RequestRow {
     match change {
         None => RequestRow::default(),

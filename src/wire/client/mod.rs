@@ -86,14 +86,14 @@ pub use self::addresses::{decode_addresses, encode_addresses};
 pub use self::busy::BusyReason;
 pub use self::charter::CharterChange;
 pub(crate) use self::facts::NodeFacts;
-pub(crate) use self::health::{HEALTH_SINCE, HealthReport, Symptom};
+pub(crate) use self::health::{HealthReport, Symptom};
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
 pub use self::lease::LeaseRequest;
 pub(crate) use self::lease::{LeaseAnswer, LeaseReport};
 pub use self::members::ShardMembers;
-pub(crate) use self::members::encode_founding;
 #[cfg(feature = "client")]
-pub(crate) use self::members::{CHANGES_SINCE, decode_founding};
+pub(crate) use self::members::decode_founding;
+pub(crate) use self::members::encode_founding;
 use self::members::{change_from_row, change_row, set_members_row};
 #[cfg(feature = "node")]
 pub(crate) use self::relay::relayed_messages;
@@ -105,30 +105,14 @@ use self::rows::{ReplyRow, RequestRow};
 pub(crate) use self::saves::{SaveAdvice, SaveAnswer, SaveProblem, SaveReport};
 pub(crate) use self::spares::{PaceReport, SpareTable};
 pub use self::status::ShardStatus;
-#[cfg(feature = "client")]
-pub(crate) use self::stream::BUNDLES_SINCE;
 pub use self::stream::{StreamRequest, StreamStatus};
 pub use self::submit::{SNAPSHOT_SERIAL, SubmitRequest};
-pub(crate) use self::writer::{EarlierMember, WRITERS_SINCE};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::types::{
     EntryId, Epoch, Index, MemberChange, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp,
 };
-
-/// The first wire version with the request for addresses, and with the term in submits.
-pub const ADDRESSES_AND_TERMS_SINCE: u8 = 2;
-
-/// The first wire version with the request for latencies.
-pub const LATENCIES_SINCE: u8 = 3;
-
-/// The first wire version with the request that waits for leadership.
-pub const LEADERSHIP_SINCE: u8 = 4;
-
-/// The first wire version with chains of submits, and whose leaders release only whole records.
-#[cfg(feature = "client")]
-pub(crate) const CHAINS_AND_ROUNDING_SINCE: u8 = 7;
 
 /// A request of a client. `request` identifies each one in its replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,10 +12,6 @@ use crate::types::{Epoch, NodeId, ShardId, Stamp, Term, Timestamp};
 use crate::wire::DecodeError;
 use crate::wire::frame::{self, check_position};
 
-/// The first wire version with bundles, their declaration, and the request for the registry.
-#[cfg(feature = "client")]
-pub(crate) const BUNDLES_SINCE: u8 = 7;
-
 const REGISTER: u8 = 1;
 const ADVANCE: u8 = 2;
 const END_OF_STREAM: u8 = 3;

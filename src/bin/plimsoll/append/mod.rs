@@ -104,7 +104,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
     let (mut number, started) = (0_u64, Instant::now());
-    // Nothing is submitted after a failure. A leader before 0.1.3 may still commit records that were already sent.
+    // Nothing is submitted after a failure.
     while counts.failed.is_none() && !interrupt.is_set() {
         let sent = match input.next(&mut record) {
             InputStatus::Record => {

@@ -114,10 +114,7 @@ struct WaitArguments {
     json: bool,
 }
 
-/// The first wire version whose leaders replace a disk in one change.
-const REPLACES_SINCE: u8 = 4;
-
-/// Time within which a node must state its versions.
+/// Time within which a running node answers.
 const GREETING_TIME: Duration = Duration::from_secs(1);
 
 /// Time for which a change waits without a word.
@@ -378,38 +375,12 @@ impl Change {
 
     fn replace(&mut self, node: NodeId) -> Result<CommandResult, CommandError> {
         let (voters, learners) = self.present_members()?;
-        let others = voters.without(node);
-        if others.is_empty() {
+        if voters.without(node).is_empty() {
             let what = format!("node {node} is the only voter, so nobody has its records; restore a backup");
             return Err(CommandError(what));
         }
-        if !self.has_older_node(others) {
-            let late = self.complete(MemberChange::Replace(node))?;
-            return Ok(self.report(voters, learners, late));
-        }
-        if !voters.union(learners).contains(node) {
-            let what =
-                format!("node {node} is no member, so it cannot be replaced; add it with `plimsoll members add`");
-            return Err(CommandError(what));
-        }
-        // An older leader needs two changes. It follows the new directory of a learner by itself.
-        if voters.contains(node)
-            && let late @ Some(_) = self.complete(MemberChange::Set { voters: others, learners })?
-        {
-            print_error(&format!("node {node} is being removed; take it back with `plimsoll members set`"));
-            return Ok(self.report(voters, learners, late));
-        }
-        self.known = None;
-        self.accepted_by = None;
-        self.set(voters, learners)
-    }
-
-    /// Returns whether one of these nodes runs a release whose leaders do not replace a disk in one change.
-    fn has_older_node(&mut self, nodes: NodeSet) -> bool {
-        nodes.iter().any(|node| {
-            let _ = self.client.status(node, ShardId(0), GREETING_TIME);
-            self.client.versions(node).is_some_and(|versions| versions.wire_max < REPLACES_SINCE)
-        })
+        let late = self.complete(MemberChange::Replace(node))?;
+        Ok(self.report(voters, learners, late))
     }
 
     /// Prints the result. `late` is a shard that does not have these members yet.

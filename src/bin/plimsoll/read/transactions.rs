@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{Arguments, OutputFormat, write_payload};
 use crate::common::{insert_bytes, print_error};
 
-/// Time for which the command waits for the history. A cluster with a node of release 0.1.0 may have none.
+/// Time for which the command waits for the history. A cluster has none before its first election.
 const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Parses a history as `--json` shows it.

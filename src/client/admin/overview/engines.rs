@@ -9,8 +9,7 @@ use crate::types::{NodeId, NodeSet, ShardId, Stamp};
 use crate::wire::client::Symptom;
 use crate::wire::engine::{EngineDetails, EngineState, ReportedTime};
 
-/// The figures of the engine beside a node. A figure is `None` if it does not exist, or if the node or the engine's
-/// library is of a release before 0.1.3.
+/// The figures of the engine beside a node. A figure is `None` if it does not exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EngineActivity {

@@ -12,10 +12,8 @@ use crate::client::options::RETRY_PAUSE;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError};
 use crate::types::{LaneId, NodeId, ShardId};
-use crate::wire::client::{
-    HEALTH_SINCE, HealthReport, LATENCIES_SINCE, Outcome, Request, ShardMembers, ShardStatus, Symptom,
-};
-use crate::wire::engine::{ADVICE_SINCE, EngineDetails, padded};
+use crate::wire::client::{HealthReport, Request, ShardStatus, Symptom};
+use crate::wire::engine::{EngineDetails, padded};
 
 /// Maximum number of unanswered requests at one lane. It bounds the lane's work for an overview in each turn.
 const UNANSWERED_MAX: usize = 64;
@@ -27,8 +25,6 @@ pub(super) struct LaneInquiry {
     /// The state of each shard that the lane has answered all requests about.
     pub(super) statuses: BTreeMap<ShardId, ShardStatus>,
     pub(super) reports: BTreeMap<ShardId, HealthReport>,
-    /// The members of the shards that the node leads, if its wire version has no reports.
-    pub(super) members: BTreeMap<ShardId, ShardMembers>,
     pub(super) latencies: LaneLatencies,
     pub(super) details: Option<EngineDetails>,
     /// The reason why answers are missing.
@@ -143,20 +139,15 @@ impl LaneInquiry {
         if self.unasked.is_empty() || !client.try_open(self.slot, self.failures)? {
             return Ok(());
         }
-        // A node closes the connection after a request that it does not know.
-        let version = client.slots[self.slot].versions.map_or(1, |versions| versions.wire_max);
         while self.unanswered.len() < UNANSWERED_MAX
             && let Some((topic, shard)) = self.unasked.pop_front()
         {
-            let make: fn(u64, ShardId) -> Request<'static> = match (topic, version) {
-                (InquiryTopic::Status, _) => |request, shard| Request::Status { request, shard },
-                (InquiryTopic::Health, HEALTH_SINCE..) => |request, shard| Request::Health { request, shard },
-                (InquiryTopic::Health, 2..) => |request, shard| Request::Members { request, shard },
-                (InquiryTopic::Latencies, LATENCIES_SINCE..) => |request, shard| Request::Latencies { request, shard },
-                (InquiryTopic::Figures, ADVICE_SINCE..) => |request, shard| Request::Figures { request, shard },
-                _ => continue,
-            };
-            let id = client.push_request(self.slot, |request| make(request, shard));
+            let id = client.push_request(self.slot, |request| match topic {
+                InquiryTopic::Status => Request::Status { request, shard },
+                InquiryTopic::Health => Request::Health { request, shard },
+                InquiryTopic::Latencies => Request::Latencies { request, shard },
+                InquiryTopic::Figures => Request::Figures { request, shard },
+            });
             self.unanswered.push_back((id, topic, shard));
         }
         Ok(())
@@ -174,10 +165,6 @@ impl LaneInquiry {
                 self.unasked.extend(report.has(Symptom::HasTakeover).then_some((InquiryTopic::Figures, shard)));
             }
             (InquiryTopic::Figures, Response::Records(body)) => self.details = Some(padded(body.bytes[..].into())),
-            (InquiryTopic::Health, Response::Members(members)) => {
-                self.members.insert(shard, members);
-            }
-            (InquiryTopic::Health, Response::Outcome(Outcome::NotLeader { .. })) => {}
             (InquiryTopic::Latencies, Response::Latencies(stages)) => self.latencies = stages.into_iter().collect(),
             (_, response) => return Err(unexpected_response(node, response)),
         }

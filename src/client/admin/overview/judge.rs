@@ -53,7 +53,7 @@ impl Overview {
                 down: self.select(|node| node.status(shard).is_none()).intersection(self.down),
                 foreign,
                 expiring: self.select(|node| node.certificate_expires),
-                members: self.leader(shard).and_then(|leader| self.members.get(&(leader, shard))).copied(),
+                members: None,
                 committed_before,
             };
             let verdict = assess(&evidence);

@@ -16,10 +16,9 @@ pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
 use crate::client::{Client, ClientError, ShardCharter};
 use crate::health::Verdict;
-use crate::limits::BUNDLED_LOG_VERSION;
 use crate::raft::Role;
 use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
-use crate::wire::client::{HealthReport, RecordStage, ShardMembers, ShardStatus};
+use crate::wire::client::{HealthReport, RecordStage, ShardStatus};
 use crate::wire::engine::EngineDetails;
 
 /// Shortest time between the first and the second request to a node.
@@ -40,8 +39,6 @@ pub struct Overview {
     shards: Range<u32>,
     reports: BTreeMap<(NodeId, ShardId), HealthReport>,
     details: BTreeMap<NodeId, EngineDetails>,
-    /// The members of each shard according to a leader that gives no report.
-    members: BTreeMap<(NodeId, ShardId), ShardMembers>,
     /// The founding that each node has stated last.
     foundings: BTreeMap<NodeId, FoundingId>,
     successors: BTreeMap<ShardId, NodeSet>,
@@ -83,7 +80,7 @@ pub struct NodeOverview {
     pub node: NodeId,
     /// The state of each shard there, or why it is not known. The shards ascend without a gap.
     pub shards: Vec<(ShardId, Result<ShardStatus, ClientError>)>,
-    /// The latencies since the node's start, by lane. Empty if the node does not answer or is too old.
+    /// The latencies since the node's start, by lane. Empty if the node does not answer.
     pub lanes: Vec<LaneLatencies>,
     /// Whether the node's certificate expires within 30 days.
     pub certificate_expires: bool,
@@ -100,7 +97,6 @@ impl Overview {
             shards,
             reports: BTreeMap::new(),
             details: BTreeMap::new(),
-            members: BTreeMap::new(),
             foundings: BTreeMap::new(),
             successors: BTreeMap::new(),
             formats: BTreeMap::new(),
@@ -136,7 +132,7 @@ impl Overview {
         }
         self.nodes.sort_by_key(|answers| answers.node);
         self.forget_outsiders();
-        self.learn_voters(client);
+        self.learn_voters();
     }
 
     /// Forgets the silent nodes that the cluster has removed, or has not added yet. A configuration may still name
@@ -145,9 +141,8 @@ impl Overview {
         let mut members = NodeSet::default();
         for shard in self.shards.clone().map(ShardId) {
             let Some(leader) = self.leader(shard) else { return };
-            let reported = self.reports.get(&(leader, shard)).map(|report| report.members);
-            let Some(of_shard) = reported.or(self.members.get(&(leader, shard)).map(|it| it.all())) else { return };
-            members = members.union(of_shard);
+            let Some(report) = self.reports.get(&(leader, shard)) else { return };
+            members = members.union(report.members);
         }
         self.nodes.retain(|node| node.answers() || members.contains(node.node) || members.is_empty());
     }
@@ -163,7 +158,6 @@ impl Overview {
             let status = lane.statuses.get(&shard).copied().ok_or_else(|| lane.error.clone().unwrap_or(unasked));
             shards.push((shard, status));
             self.reports.extend(lane.reports.get(&shard).map(|report| ((node, shard), *report)));
-            self.members.extend(lane.members.get(&shard).map(|members| ((node, shard), *members)));
         }
         let first_failed = shards.iter().find(|(_, status)| status.is_err());
         if first_failed.is_some_and(|(shard, _)| lanes[usize::from(shard.lane(lanes.len() as u16).0)].is_down) {
@@ -180,17 +174,12 @@ impl Overview {
     }
 
     /// Takes the voters of each shard from the answers of its leader.
-    fn learn_voters(&mut self, client: &Client) {
+    fn learn_voters(&mut self) {
         self.voters.clear();
         for shard in self.shards.clone().map(ShardId) {
             let Some(leader) = self.leader(shard) else { continue };
             if let Some(report) = self.reports.get(&(leader, shard)) {
                 self.voters.insert(shard, report.voters);
-            } else if client.versions(leader).is_some_and(|versions| versions.wire_max == 1) {
-                // The members of such a cluster never change, and its nodes may not know the request.
-                self.voters.insert(shard, self.nodes.iter().map(|node| node.node).collect());
-            } else if let Some(members) = self.members.get(&(leader, shard)) {
-                self.voters.insert(shard, members.voters);
             }
         }
     }
@@ -234,19 +223,17 @@ impl Overview {
         self.nodes.iter().find(leads).map(|node| node.node)
     }
 
-    /// Returns the charter of a shard according to its leader, if that node answers and knows charters.
+    /// Returns the charter of a shard according to its leader, if that node answers.
     pub fn charter(&self, shard: ShardId) -> Option<ShardCharter> {
         ShardCharter::of(self.reports.get(&(self.leader(shard)?, shard))?)
     }
 
-    /// Returns one of `nodes` and one of `others` that both answer, and lack a link in some lane. Nodes before 0.1.3
-    /// count as linked.
+    /// Returns one of `nodes` and one of `others` that both answer, and lack a link in some lane.
     pub fn missing_link(&self, nodes: NodeSet, others: NodeSet) -> Option<(NodeId, NodeId)> {
-        let formats = self.formats.iter().filter(|(_, format)| **format >= BUNDLED_LOG_VERSION);
-        let current: NodeSet = formats.map(|(node, _)| *node).collect();
-        let mut reports = self.reports.iter().filter(|((node, _), _)| nodes.intersection(current).contains(*node));
+        let answering: NodeSet = self.nodes.iter().filter(|node| node.answers()).map(|node| node.node).collect();
+        let mut reports = self.reports.iter().filter(|((node, _), _)| nodes.intersection(answering).contains(*node));
         reports.find_map(|(&(node, _), report)| {
-            Some((node, others.intersection(current).without(node).difference(report.connected).iter().next()?))
+            Some((node, others.intersection(answering).without(node).difference(report.connected).iter().next()?))
         })
     }
 

@@ -28,8 +28,8 @@ pub(super) struct MemoryLogs {
     shards: [ShardLog; 8],
     pub(super) epochs: EpochState,
     written: Vec<Row>,
-    /// Whether the node is of a release without the request for the registry.
-    pub(super) is_old: bool,
+    /// Whether the node has restarted, and so knows no stamp of the dropped entries.
+    pub(super) has_restarted: bool,
     pub(super) read_bytes: usize,
 }
 
@@ -207,9 +207,9 @@ impl MemoryLogs {
 }
 
 impl StreamLogs for MemoryLogs {
-    fn registry(&mut self) -> Result<Option<(Registry, Index)>, ClientError> {
+    fn registry(&mut self) -> Result<(Registry, Index), ClientError> {
         let StreamBase { registry, scanned, .. } = self.state_at(0, self.len(0));
-        Ok(registry.filter(|_| !self.is_old).map(|registry| (registry, scanned)))
+        Ok((registry.unwrap_or_default(), scanned))
     }
 
     fn extent(&mut self, shard: ShardId) -> Result<StreamExtent, ClientError> {
@@ -222,7 +222,7 @@ impl StreamLogs for MemoryLogs {
             first: Index(*dropped as u64 + 1),
             commit: Index(entries.len() as u64),
             base: base.clone(),
-            last_dropped: stamps.max().filter(|_| !self.is_old),
+            last_dropped: stamps.max().filter(|_| !self.has_restarted),
         })
     }
 

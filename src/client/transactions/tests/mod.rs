@@ -69,7 +69,7 @@ fn random_logs_give_what_replicas_apply_from_every_stamp() {
             logs.write_randomly(random, &mut clock);
         }
         dead += logs.count_dead();
-        logs.is_old = seed % 4 == 0;
+        logs.has_restarted = seed % 4 == 0;
         assert_eq!(read(&mut logs, None), Ok(logs.safe_from(Stamp::ZERO)), "seed {seed}");
         let share = [0, 30, 100][random.below(3) as usize];
         drop_randomly(&mut logs, random, share);
@@ -83,14 +83,13 @@ fn random_logs_give_what_replicas_apply_from_every_stamp() {
             while let Err(error) = drain(&mut StreamMerge::new(Some(next)), &mut logs, &mut rows) {
                 let TransactionReadError::Dropped { wanted, first } = error else { panic!("seed {seed}: {error}") };
                 assert!(first > wanted && !logs.reaches_before(from), "seed {seed}: {from}: {error}");
-                // An old node does not tell the streams that register after its base.
-                assert!(logs.is_old || (next == from && rows.is_empty()), "seed {seed}: {from}: {error}");
+                assert!(next == from && rows.is_empty(), "seed {seed}: {from}: {error}");
                 rows.clear();
                 next = first;
             }
             assert_eq!(rows, logs.safe_from(next), "seed {seed}: from {next}");
             outcomes[usize::from(next == from)] += 1;
-            if next > from && !logs.is_old {
+            if next > from && !logs.has_restarted {
                 // If the oldest stamp is still to come, an error names it.
                 let oldest = read(&mut logs, None).unwrap_or_else(|error| {
                     assert!(matches!(error, TransactionReadError::Dropped { first, .. } if first == next), "{error}");
@@ -161,10 +160,10 @@ fn dropped_promise_of_an_idle_stream_hides_no_transaction() {
         assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]));
         assert_eq!(stamps(&mut logs, Some(at(0, 2))), dropped(at(0, 2), at(0, 3)));
 
-        logs.is_old = true;
+        logs.has_restarted = true;
         assert_eq!(stamps(&mut logs, None), dropped(at(0, 1), at(0, 1001)), "the promise may be a transaction");
 
-        logs.is_old = false;
+        logs.has_restarted = false;
         logs.data(busy, at(0, 1001), &[b"dead"]);
         logs.close_epoch(|| false);
         assert_eq!(stamps(&mut logs, None), Ok(vec![at(0, 3)]), "the epoch is cut at the promise");
