@@ -9,17 +9,18 @@ use rustix::event::{Timespec, epoll};
 
 use super::connection::{ConnectionState, NodeConnection, check_greeting};
 use super::connection_end::{CloseCause, ConnectionEnd};
+use super::connection_slot::ConnectionSlot;
 use super::discovery::UNKNOWN_NODE;
 use super::options::RETRY_PAUSE;
 use super::requests::PendingRequest;
 use super::submitter::RequestSink;
 use super::{Client, ClientError};
-use crate::address::{Address, Resolution};
+use crate::address::Resolution;
 use crate::types::{LaneId, NodeId, ShardId, StoreId};
 use crate::wire::client as wire;
 use crate::wire::founding::Origin;
 use crate::wire::frame::{self, FrameKind};
-use crate::wire::hello::{Hello, Versions, Welcome};
+use crate::wire::hello::{Hello, Welcome};
 
 /// A connection that was silent for this long may have ended, so it is read before the next submit uses it.
 const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
@@ -27,61 +28,6 @@ const IDLE_CHECK_AFTER: Duration = Duration::from_millis(100);
 const READS_PER_TURN: usize = 16;
 /// Number of the client's own request for the founding. It matches no request of the caller either.
 const FOUNDING_REQUEST: u64 = 1;
-
-/// State of the connection to one lane of one node.
-#[derive(Debug)]
-pub(super) struct ConnectionSlot {
-    pub(super) member: usize,
-    pub(super) lane: LaneId,
-    /// The address of the member's lane 0 at the last attempt to connect.
-    pub(super) address: Address,
-    pub(super) connection: Option<NodeConnection>,
-    pub(super) failures: u64,
-    pub(super) last_error: String,
-    /// The cause of the last failure.
-    pub(super) last_cause: CloseCause,
-    /// The versions that the node has stated in its last greeting.
-    pub(super) versions: Option<Versions>,
-    /// The id that the node has stated in its last greeting.
-    pub(super) node: Option<NodeId>,
-}
-
-impl ConnectionSlot {
-    pub(super) fn new(member: usize, lane: LaneId, address: Address) -> ConnectionSlot {
-        ConnectionSlot {
-            member,
-            lane,
-            address,
-            connection: None,
-            failures: 0,
-            last_error: String::new(),
-            last_cause: CloseCause::Other,
-            versions: None,
-            node: None,
-        }
-    }
-
-    /// Whether the node has answered the greeting.
-    pub(super) fn is_ready(&self) -> bool {
-        self.connection.as_ref().is_some_and(|connection| connection.state == ConnectionState::Ready)
-    }
-}
-
-impl RequestSink for Vec<ConnectionSlot> {
-    fn has_room(&self, slot: usize) -> bool {
-        self[slot].connection.as_ref().is_some_and(NodeConnection::has_room)
-    }
-
-    fn push(&mut self, slot: usize, request: &wire::Request<'_>, payload: &[u8]) -> u64 {
-        let connection = self[slot].connection.as_mut().expect("the submitter uses only connected slots");
-        connection.push(request, payload);
-        connection.last_frame()
-    }
-
-    fn sent_frames(&self, slot: usize) -> u64 {
-        self[slot].connection.as_ref().map_or(0, NodeConnection::sent_frames)
-    }
-}
 
 impl Client {
     /// Waits until a node reports the number of lanes and shards: any node, or only `only`.

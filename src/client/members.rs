@@ -3,7 +3,7 @@
 
 use core::time::Duration;
 
-use super::connection_pool::ConnectionSlot;
+use super::connection_slot::ConnectionSlot;
 use super::{Client, ClientError, SubmitOutcome};
 use crate::address::Address;
 use crate::types::{LaneId, NodeId, NodeSet, ShardId};

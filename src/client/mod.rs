@@ -53,6 +53,7 @@ mod asynchronous;
 mod connection;
 mod connection_end;
 mod connection_pool;
+mod connection_slot;
 mod discovery;
 mod fate;
 mod foundings;
@@ -92,7 +93,7 @@ pub use self::admin::saves::CheckpointRequestError;
 pub use self::admin::{diagnosis, overview};
 #[cfg(feature = "async")]
 pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};
-use self::connection_pool::ConnectionSlot;
+use self::connection_slot::ConnectionSlot;
 pub use self::fate::RecordFate;
 use self::options::WAIT_MAX;
 pub(crate) use self::options::after;

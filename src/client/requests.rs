@@ -4,7 +4,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::connection_pool::ConnectionSlot;
+use super::connection_slot::ConnectionSlot;
 use super::inherited::check_process;
 use super::submitter::request::{AttemptFailure, Repeat, RequestStep};
 use super::submitter::watch::is_watch;

@@ -275,7 +275,7 @@ impl Submitter {
     pub(crate) fn on_closed(&mut self, slot: usize, sent_frames: u64, now: Time) {
         let was_overdue = self.slots[slot].close(now.plus(self.options.retry_pause));
         self.reset_watches(slot);
-        self.pause_watches(slot, now);
+        self.slots[slot].watches.pause(now, self.options.retry_pause);
         let otherwise = if was_overdue { SubmitOutcome::Deadline } else { SubmitOutcome::Unknown };
         for (id, frame) in self.in_flight(slot) {
             // A plain submit has a term, because its node has said that it leads.

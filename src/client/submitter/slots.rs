@@ -4,10 +4,13 @@ use core::ops::{Index, IndexMut};
 use core::time::Duration;
 
 use super::Submitter;
-use super::watch::SlotWatches;
 #[cfg(feature = "client")]
 use crate::types::LaneId;
 use crate::types::{NodeId, ShardId, Time};
+
+/// The first pause before a connection is opened again only for watches, in retry pauses. It doubles with each failure.
+const REDIAL_PAUSES: u32 = 5;
+const DOUBLINGS_MAX: u32 = 5;
 
 /// The slots of all members. A slot keeps its number for ever.
 #[derive(Debug, Default)]
@@ -41,6 +44,15 @@ pub(super) struct SlotState {
     /// Whether the shell was asked to close the connection because an answer is overdue.
     pub(super) is_overdue: bool,
     pub(super) watches: SlotWatches,
+}
+
+/// The watches of one connection.
+#[derive(Debug, Default)]
+pub(super) struct SlotWatches {
+    /// Shards without a watch on this connection.
+    pub(super) missing: Vec<ShardId>,
+    dial_at: Time,
+    doublings: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,7 +123,7 @@ impl Submitter {
     /// Handles a connection that cannot be opened yet, because the node's address is still being looked up.
     pub(crate) fn on_postponed(&mut self, slot: usize, now: Time) {
         self.slots[slot].close(now.plus(self.options.retry_pause));
-        self.pause_watches(slot, now);
+        self.slots[slot].watches.pause(now, self.options.retry_pause);
     }
 
     /// Handles a node's welcome.
@@ -119,7 +131,7 @@ impl Submitter {
         let state = &mut self.slots[slot];
         state.phase = SlotPhase::Ready;
         state.silence = Duration::ZERO;
-        state.watches.on_connected();
+        state.watches.doublings = 0;
     }
 
     /// Returns whether submits are in flight on a connection.
@@ -212,5 +224,23 @@ impl SlotState {
     /// the pause after it is as long as all of them together.
     fn is_avoided(&self, now: Time) -> bool {
         !self.silence.is_zero() && now < self.reconnect_at.plus(self.silence)
+    }
+}
+
+impl SlotWatches {
+    /// Returns the time before which the connection is not opened for watches.
+    pub(super) fn dial_at(&self) -> Time {
+        self.dial_at
+    }
+
+    /// Delays the next connection for watches, because a connection has ended or failed.
+    pub(super) fn pause(&mut self, now: Time, retry_pause: Duration) {
+        self.dial_at = now.plus(retry_pause * (REDIAL_PAUSES << self.doublings));
+        self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
+    }
+
+    /// Makes the next pause the longest, because the node may need the connection's place for another client.
+    pub(super) fn on_go_away(&mut self) {
+        self.doublings = DOUBLINGS_MAX;
     }
 }

@@ -15,34 +15,8 @@ use crate::wire::client::{Request, ShardStatus};
 /// Marks the request number of a watch, unless it is a question. The lower half of the number is the shard.
 const WATCH: u64 = 1 << 61;
 
-/// The first pause before a connection is opened again only for watches, in retry pauses. It doubles with each failure.
-const REDIAL_PAUSES: u32 = 5;
-const DOUBLINGS_MAX: u32 = 5;
-
-/// The watches of one connection.
-#[derive(Debug, Default)]
-pub(super) struct SlotWatches {
-    /// Shards without a watch on this connection.
-    missing: Vec<ShardId>,
-    /// The connection is not opened for watches before this time.
-    dial_at: Time,
-    doublings: u32,
-}
-
 pub(crate) const fn is_watch(request: u64) -> bool {
     request >> 32 == WATCH >> 32
-}
-
-impl SlotWatches {
-    /// Makes the next pause the shortest.
-    pub(super) fn on_connected(&mut self) {
-        self.doublings = 0;
-    }
-
-    /// Makes the next pause the longest, because the node may need the connection's place for another client.
-    pub(super) fn on_go_away(&mut self) {
-        self.doublings = DOUBLINGS_MAX;
-    }
 }
 
 impl Submitter {
@@ -68,13 +42,6 @@ impl Submitter {
         self.slots[slot].watches.missing = shards;
     }
 
-    /// Delays the next connection for watches, because one has ended or failed.
-    pub(super) fn pause_watches(&mut self, slot: usize, now: Time) {
-        let watches = &mut self.slots[slot].watches;
-        watches.dial_at = now.plus(self.options.retry_pause * (REDIAL_PAUSES << watches.doublings));
-        watches.doublings = DOUBLINGS_MAX.min(watches.doublings + 1);
-    }
-
     /// Sends the missing watches of a slot, or opens its connection for them.
     pub(super) fn send_watches(&mut self, slot: usize, sink: &mut impl RequestSink, now: Time) {
         if now >= self.watch_dial_at(slot) {
@@ -93,7 +60,11 @@ impl Submitter {
     pub(super) fn watch_dial_at(&self, slot: usize) -> Time {
         let state = &self.slots[slot];
         let is_missing = state.phase == SlotPhase::Closed && !state.watches.missing.is_empty();
-        if is_missing && !self.pending.is_empty() { state.watches.dial_at.max(state.reconnect_at) } else { Time::NEVER }
+        if is_missing && !self.pending.is_empty() {
+            state.watches.dial_at().max(state.reconnect_at)
+        } else {
+            Time::NEVER
+        }
     }
 
     /// Handles the answer to a watch: the slot's member leads, and has committed an entry of its term.
