@@ -2,7 +2,6 @@
 
 use crate::io::Disk;
 use crate::log::Log;
-use crate::log::format::batch;
 use crate::log::space::needed::GARBAGE_DIVISOR;
 use crate::types::ShardId;
 
@@ -133,14 +132,6 @@ impl<D: Disk> Log<D> {
     pub fn is_damaged(&self) -> bool {
         let has_lost_entries = self.entries().shard_damage().next().is_some();
         self.writer.head().is_damaged() || self.repairs.has_damage() || self.doubts.has_any() || has_lost_entries
-    }
-
-    /// Returns the newest format of the earliest release that opens this log. Holes and patches need release 0.1.2,
-    /// until their segments are reused.
-    pub(crate) fn needed_format(&self) -> u8 {
-        let is_patched = self.patched_segment.is_some_and(|segment| u64::from(segment) >= self.writer.head().first);
-        let of_repairs = if is_patched || self.repairs.has_holes() { batch::NUMBERED_LOG } else { 0 };
-        self.writer.written_format().max(of_repairs)
     }
 
     /// Returns the log's metrics. Visits every chunk of the pool, so it is too slow for every turn.

@@ -135,8 +135,6 @@ pub struct Log<D> {
     disk: D,
     shards: Shards,
     writer: BatchWriter,
-    /// The newest segment with a patch.
-    patched_segment: Option<u32>,
     reader: EntryReader,
     reclaim: ReclaimProgress,
     needed: NeededBytes,
@@ -180,7 +178,6 @@ impl<D: Disk> Log<D> {
         let mut log = Log {
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
-            patched_segment: recovered.shards.patched_segment(),
             shards: recovered.shards,
             needed: NeededBytes::new(&writer.head().lengths()),
             rewrites: Rewrites::default(),

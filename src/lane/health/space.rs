@@ -45,7 +45,7 @@ impl SpaceWatch {
             return;
         }
         let is_first = !core::mem::replace(&mut self.has_reviewed, true);
-        cx.log.review_space(true);
+        cx.log.review_space();
         if !is_first && cx.log.is_usage_known() {
             cx.observer.log_usage(cx.log.usage(), cx.clients.rejected_submits.log_full);
             if let Some(streams) = &cx.streams {

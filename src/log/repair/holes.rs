@@ -70,11 +70,6 @@ impl super::Repairs {
     pub(super) fn hole_places(&self) -> impl Iterator<Item = &Range<LogPosition>> {
         self.holes.iter().filter(|hole| !hole.is_check).map(|hole| &hole.places)
     }
-
-    /// Returns whether a segment has a range that no repair in place has restored.
-    pub(in crate::log) fn has_holes(&self) -> bool {
-        self.holes.iter().any(|hole| !hole.is_check && hole.stage == HoleStage::Done)
-    }
 }
 
 impl LogHole {

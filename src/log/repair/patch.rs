@@ -217,8 +217,6 @@ impl<D: Disk> Log<D> {
         if count > 0 && self.writer.find_placement(staged.len_bytes(), Priority::Rewrite).is_ok() {
             self.repairs.patching.written = self.writer.append_copies(&mut self.disk, &self.shards, &staged);
             self.repairs.patching.written_in = self.writer.head().sequence + 1;
-            let written = self.repairs.patching.written.iter().map(|(_, patch)| patch.place.segment);
-            self.patched_segment = written.chain(self.patched_segment).max();
             for copy in received.drain(..count).filter(|copy| copy.header.kind() == Some(RecordKind::Members)) {
                 let members = bytemuck::pod_read_unaligned(&copy.bytes[RECORD_HEADER_BYTES..]);
                 self.shards.logs[copy.shard].members.insert(NamedMembers { index: copy.header.index, members });

@@ -74,13 +74,6 @@ impl ShardPatches {
     }
 }
 
-impl super::Shards {
-    /// Returns the newest segment with a patch that is in use.
-    pub(in crate::log) fn patched_segment(&self) -> Option<u32> {
-        self.logs.iter().flat_map(|log| &log.patches.extents).map(|patch| patch.place.segment).max()
-    }
-}
-
 impl ShardLog {
     /// Reads entries from this patch from now on.
     pub(in crate::log) fn add_patch(&mut self, patch: DiskExtent) {

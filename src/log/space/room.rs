@@ -110,12 +110,12 @@ pub(in crate::log) struct ShardFill {
 }
 
 /// The prospects of rewriting a segment of stored states.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::log) enum StatesRewrite {
-    /// The log may not rewrite entries. The next states of all machines need this room.
-    Forbidden { states_bytes: u64 },
-    /// The copies leave this room. `is_undecided`: a follower may not know yet which entries are released.
-    Leaves { spare_bytes: u64, is_undecided: bool },
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct StatesRewrite {
+    /// The room that the copies leave.
+    pub(in crate::log) spare_bytes: u64,
+    /// Whether a follower may not know yet which entries are released.
+    pub(in crate::log) is_undecided: bool,
 }
 
 /// The facts about a log and the shard of an entry that take time to find. A log with room needs few of them.
@@ -180,7 +180,7 @@ impl LogFill {
         let rewriting_bytes = if self.is_rewriting { self.states_bytes } else { 0 };
         match class {
             RecordClass::Record => {
-                let borrowed_bytes = self.borrowed_bytes(&shard, facts);
+                let borrowed_bytes = self.borrowed_bytes(&shard);
                 let kept_bytes = self.states_bytes.saturating_sub(facts.head_garbage_bytes() + borrowed_bytes);
                 self.leaves(bytes + kept_bytes, RECORD_EIGHTHS)
             }
@@ -218,10 +218,10 @@ impl LogFill {
     }
 
     /// Returns the part of the room for states that a shard's records may use, so that a long machine is refused alone.
-    fn borrowed_bytes(&self, shard: &ShardFill, facts: &impl RoomFacts) -> u64 {
+    fn borrowed_bytes(&self, shard: &ShardFill) -> u64 {
         if self.is_rewriting {
             0
-        } else if shard.drops_oldest && matches!(facts.states_rewrite(), StatesRewrite::Leaves { .. }) {
+        } else if shard.drops_oldest {
             // These records are garbage at once.
             shard.limit_bytes / 4
         } else if shard.holds_state && self.is_small(shard) && self.next_states_bytes() > shard.share_bytes() {
@@ -268,16 +268,8 @@ impl LogFill {
     /// log may not know yet which entries are released.
     #[cold]
     fn takes_room_of_states(&self, bytes: u64, may_lag: bool, facts: &impl RoomFacts) -> bool {
-        match facts.states_rewrite() {
-            // The earlier states of this shard stay, and would take the room of the next states.
-            StatesRewrite::Forbidden { states_bytes } => {
-                states_bytes > 0 && !self.free.leaves(bytes + states_bytes, STATE_EIGHTHS) && facts.is_pinned_by_state()
-            }
-            StatesRewrite::Leaves { spare_bytes, is_undecided } => {
-                bytes > spare_bytes
-                    && (may_lag && is_undecided || facts.is_pinned_by_state() || facts.awaits_other_commit())
-            }
-        }
+        let StatesRewrite { spare_bytes, is_undecided } = facts.states_rewrite();
+        bytes > spare_bytes && (may_lag && is_undecided || facts.is_pinned_by_state() || facts.awaits_other_commit())
     }
 
     #[inline]

@@ -215,7 +215,9 @@ impl LapTest {
 
     fn poll(&mut self) {
         self.log.disk_mut().finish_some(&mut self.random);
-        self.log.review_space(self.may_rewrite);
+        if self.may_rewrite {
+            self.log.review_space();
+        }
         let is_flushed = self.log.is_flushed();
         for event in poll(&mut self.log) {
             assert!(!matches!(event, PollEvent::Failed(_)), "{event:?}");

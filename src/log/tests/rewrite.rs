@@ -15,7 +15,7 @@ fn start_with(image: Image, segments_max: u64) -> Log<MemDisk> {
     for shard in shards {
         log.set_committed(shard.shard, shard.committed);
     }
-    log.review_space(true);
+    log.review_space();
     log
 }
 
@@ -153,15 +153,11 @@ fn log_without_garbage_rewrites_nothing_and_keeps_its_version() {
 }
 
 #[test]
-fn log_fills_until_it_may_raise_its_version() {
+fn first_rewrite_raises_the_version() {
     let mut log = start(Image::default());
-    log.review_space(false);
     let entry = append_quiet(&mut log, 100);
-    while consume(&mut log) {}
-    assert_eq!(log.writer.head().version, 1);
-    log.review_space(true);
     consume_segments(&mut log, 2);
-    log.review_space(false);
+    assert_eq!(log.writer.head().version, 1);
     consume_segments(&mut log, 2 * SEGMENTS);
     assert_eq!((log.writer.head().version, read_all(&mut log, QUIET.0, 1 << 20)), (3, vec![entry]));
 }
@@ -198,7 +194,7 @@ fn rewrite_of_long_entries_ends_or_leaves_room_for_a_snapshot() {
         log.set_committed(BUSY, log.last(BUSY).index);
         log.set_released(BUSY, log.last(BUSY).index);
         for _ in 0..20 {
-            log.review_space(true);
+            log.review_space();
             await_room(&mut log);
         }
         assert_eq!(log.room_for_snapshot(1000), Ok(()), "{len_bytes} bytes, then {short_entries} short entries");
@@ -225,7 +221,7 @@ fn patches_leave_a_full_log_the_room_to_free_itself() {
     let repair = |log: &mut Log<MemDisk>| {
         for _ in 0..4 {
             super::holes::scrub_and_repair(log, &whole);
-            log.review_space(true);
+            log.review_space();
             turn(log);
         }
     };

@@ -122,11 +122,6 @@ impl BatchWriter {
         record::check_base(base, ClusterId(self.head.identity.cluster), shard, before)
     }
 
-    /// Returns whether the log had no batch when it was opened.
-    pub(crate) fn is_new(&self) -> bool {
-        self.head.sequence == self.head.writes
-    }
-
     /// Returns the length of the longest append that a log like this one can store, because a batch lies within one
     /// segment. Only the simulator has segments so small that this is below the protocol's limit.
     #[inline]

@@ -16,7 +16,6 @@ use crate::io::Disk;
 use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::Log;
 use crate::log::events::{LogEvent, NoRoom};
-use crate::log::format::batch::REWRITTEN_LOG;
 use crate::log::format::index::index_offset;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
@@ -36,9 +35,8 @@ const PATIENT_REVIEWS: u32 = 3;
 
 #[derive(Debug, Default)]
 pub(in crate::log) struct Rewrites {
+    /// Whether the log knows which of its recovered entries are needed. No rewrite begins before that.
     pub(in crate::log) is_allowed: bool,
-    /// Whether the log has been told if it may rewrite entries.
-    pub(super) is_reviewed: bool,
     /// Whether a rewrite is freeing room. Records then wait instead of being rejected.
     pub(in crate::log) is_active: bool,
     /// Whether a rewrite is due, but impossible.
@@ -96,18 +94,15 @@ enum Step {
 }
 
 impl<D: Disk> Log<D> {
-    /// Lets time pass for rewrites, and says whether the log may begin with them. Its format then gets version 3. Call
-    /// it once per heartbeat, but not before the log knows which of its recovered entries are needed.
-    pub(crate) fn review_space(&mut self, may_raise_version: bool) {
+    /// Lets time pass for rewrites. Call it once per heartbeat, but not before the log knows which of its recovered
+    /// entries are needed. The first rewrite gives the log's format version 3.
+    pub(crate) fn review_space(&mut self) {
         let rewrites = &mut self.rewrites;
-        rewrites.is_reviewed = true;
-        rewrites.is_allowed = may_raise_version || self.writer.head().version >= REWRITTEN_LOG;
+        rewrites.is_allowed = true;
         if let Some(reviews) = &mut rewrites.due_reviews {
             *reviews = reviews.saturating_add(1);
         }
-        if !rewrites.is_allowed {
-            (rewrites.job, rewrites.is_active, rewrites.kept_bytes) = (None, false, 0);
-        } else if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.writer.head().lengths()) {
+        if rewrites.due_reviews.is_some() || self.needed.has_changed(&self.writer.head().lengths()) {
             self.needed.count_soon();
         }
     }

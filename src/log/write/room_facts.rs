@@ -73,16 +73,13 @@ impl<D: Disk> RoomFacts for LogView<'_, D> {
     fn states_rewrite(&self) -> StatesRewrite {
         let Log { needed, rewrites, .. } = self.0;
         let head = self.0.writer.head();
-        if rewrites.is_reviewed && !rewrites.is_allowed {
-            return StatesRewrite::Forbidden { states_bytes: needed.states_bytes };
-        }
         // At least half of the states' length is always kept for the next states.
         let kept_bytes = self.0.copies_room_bytes(head.segment_bytes.min(2 * needed.states_bytes));
         let spare_bytes = head.rewrite_room_bytes().saturating_sub(kept_bytes + self.0.writer.open_bytes());
         let is_needless = needed.states_bytes == 0 || head.needed >= head.next.segment;
-        StatesRewrite::Leaves {
+        StatesRewrite {
             spare_bytes: if is_needless { u64::MAX } else { spare_bytes },
-            is_undecided: !rewrites.is_reviewed || !rewrites.has_waited() && needed.is_pressing(&head.lengths()),
+            is_undecided: !rewrites.is_allowed || !rewrites.has_waited() && needed.is_pressing(&head.lengths()),
         }
     }
 

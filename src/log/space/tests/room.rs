@@ -24,7 +24,7 @@ impl RoomFacts for UnpinnedFacts {
         0
     }
     fn states_rewrite(&self) -> StatesRewrite {
-        StatesRewrite::Leaves { spare_bytes: u64::MAX, is_undecided: false }
+        StatesRewrite { spare_bytes: u64::MAX, is_undecided: false }
     }
     fn is_pinned_by_state(&self) -> bool {
         false
