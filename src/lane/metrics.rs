@@ -33,7 +33,7 @@ impl<P: Platform> Lane<P> {
             status: shard.status(&self.context),
             applied: shard.pending.applied(),
             first: self.context.log.first(shard.id),
-            pinned_bytes: self.context.log.pinned_bytes(shard.id),
+            pinned_bytes: self.context.log.space().pinned_bytes(shard.id),
             pending_submits: shard.pending_submits(),
             contradictions: shard.raft.contradictions(),
         })

@@ -400,7 +400,7 @@ impl<P: Platform> Lane<P> {
             Some(streams) => find(shards, id).stream.encode_base(streams, through, into),
             None => find(shards, id).writer.encode_base(into),
         };
-        log.reclaim_covered(&mut state_of, &mut |event| log_events.push(event));
+        log.reclaim_segment(&mut state_of, &mut |event| log_events.push(event));
         log.rewrite_needed(&mut state_of, &mut |event| log_events.push(event))
     }
 

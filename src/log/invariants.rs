@@ -2,12 +2,25 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use crate::io::Disk;
 use crate::log::Log;
 use crate::log::shards::ShardLog;
 
 impl<D: Disk> Log<D> {
+    /// Describes the segments and the room that is left, for the report of a failed run of the simulator.
+    pub(crate) fn describe_space(&self) -> String {
+        let damage: Vec<_> = self.entries().shard_damage().map(|damage| (damage.shard.0, damage.first.0)).collect();
+        format!(
+            "{}; room for a record {:?}, a release {:?}, a vote {:?}; damage {damage:?}",
+            self.space().describe(),
+            self.room_for(0),
+            self.writer.room_for_release(),
+            self.writer.room_for_vote(),
+        )
+    }
+
     /// Describes the first condition that does not hold.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         let head = self.writer.head();
@@ -18,10 +31,7 @@ impl<D: Disk> Log<D> {
         if head.durable > head.sequence {
             return Err(format!("batch {} is durable, but only {} were sealed", head.durable, head.sequence));
         }
-        let states_bytes: u64 = self.shards.logs.iter().map(|log| log.need.state_room_bytes).sum();
-        if states_bytes != self.needed.states_bytes {
-            return Err(format!("{} bytes are kept for states of {states_bytes} bytes", self.needed.states_bytes));
-        }
+        self.keeper.check_states(&self.shards)?;
         for log in &self.shards.logs {
             if let Err(what) = log.check_invariants(head.needed) {
                 return Err(format!("shard {}: {what}: {}", log.shard, log.describe()));

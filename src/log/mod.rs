@@ -36,8 +36,8 @@
 //! a shard's last vote counts.
 //!
 //! *Circular.* A log has a maximum number of segments. Then the oldest one is overwritten, once nobody needs its
-//! entries any more ([`LogOptions::reclaim`]). `log/write/reclaim.rs` has the steps and their order. Needed entries
-//! are written again at the head first: see `log/write/rewrite.rs`.
+//! entries any more ([`LogOptions::reclaim`]). `log/keeper/reclaim.rs` has the steps and their order. Needed entries
+//! are written again at the head first: see `log/keeper/rewrite.rs`.
 //!
 //! *Damage.* A damaged batch gets its bytes back in place, or its entries are appended again: see
 //! `log/repair/mod.rs`. Votes, terms and members also stand outside the log: see `log/journal/mod.rs`.
@@ -61,11 +61,14 @@ mod identity;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 mod invariants;
 mod journal;
+mod keeper;
 mod metrics;
 mod open;
 mod options;
 mod read;
 mod repair;
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) mod restore;
 mod shards;
 mod space;
 mod write;
@@ -86,7 +89,12 @@ pub(crate) use self::format::bundle;
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
-pub use self::metrics::{LogMetrics, LogUsage};
+use self::keeper::SpaceKeeper;
+#[cfg(feature = "node")]
+pub(crate) use self::keeper::room::record_bytes_max;
+pub use self::keeper::usage::LogUsage;
+use self::keeper::view::SpaceView;
+pub use self::metrics::LogMetrics;
 pub use self::open::error::OpenError;
 pub use self::open::gap::Gap;
 use self::open::recovery;
@@ -109,17 +117,10 @@ pub(crate) use self::shards::chain::ChainSearch;
 use self::shards::memory_extent::MemoryExtent;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::shards::{ShardLog, Shards};
-use self::space::needed::NeededBytes;
 pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
 pub use self::write::append::{ChecksumMismatch, ReservedEntry};
 use self::write::batch_writer::BatchWriter;
-use self::write::reclaim::ReclaimProgress;
-#[cfg(any(feature = "node", feature = "sim"))]
-pub(crate) use self::write::restore;
-use self::write::rewrite::Rewrites;
-#[cfg(feature = "node")]
-pub(crate) use self::write::room::record_bytes_max;
 use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskEvent};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -136,9 +137,7 @@ pub struct Log<D> {
     shards: Shards,
     writer: BatchWriter,
     reader: EntryReader,
-    reclaim: ReclaimProgress,
-    needed: NeededBytes,
-    rewrites: Rewrites,
+    keeper: SpaceKeeper,
     repairs: Repairs,
     doubts: OpenDoubts,
     events: VecDeque<DiskEvent>,
@@ -179,11 +178,9 @@ impl<D: Disk> Log<D> {
             repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
             doubts: OpenDoubts::new(&recovered.shards, proof),
             shards: recovered.shards,
-            needed: NeededBytes::new(&writer.head().lengths()),
-            rewrites: Rewrites::default(),
+            keeper: SpaceKeeper::new(writer.head()),
             writer,
             reader,
-            reclaim: ReclaimProgress::default(),
             events: VecDeque::new(),
             torn: recovered.torn,
             disk,
@@ -234,7 +231,7 @@ impl<D: Disk> Log<D> {
             }
         }
         if self.writer.report_durable(&self.shards.logs, sink) {
-            self.adopt_durable_copies();
+            self.keeper.adopt_durable_copies(self.writer.head().durable, &mut self.shards);
         }
         if !self.writer.has_failed() {
             self.writer.resume_writes(&mut self.disk, &self.shards);
@@ -374,6 +371,12 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(crate) fn fetcher(&mut self) -> EntryFetcher<'_, D> {
         EntryFetcher::new(&mut self.disk, &self.shards, &self.writer, &mut self.reader)
+    }
+
+    /// Returns the log's room and usage.
+    #[inline]
+    pub(crate) fn space(&self) -> SpaceView<'_> {
+        SpaceView::new(&self.keeper, &self.writer, &self.shards)
     }
 
     /// Returns the owner of the batches, to read the progress of their writes and the room for short records.

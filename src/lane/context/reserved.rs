@@ -25,7 +25,7 @@ impl<P: Platform> Context<P> {
     /// Whether this follower tells the shard's leader that its log has room only for snapshots.
     #[cold]
     pub(crate) fn reports_spent_reserve(&self, shard: ShardId) -> bool {
-        self.is_reserved(shard) && self.log.has_spent_reserve()
+        self.is_reserved(shard) && self.log.space().has_spent_reserve()
     }
 
     /// Whether the shard is a stream of an engine, or may become one.

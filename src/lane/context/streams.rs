@@ -97,7 +97,7 @@ impl LaneStreams {
     /// log is damaged. Requests it earlier if no engine saves checkpoints on this node.
     pub(crate) fn report_log_usage<D: Disk>(&self, log: &Log<D>) {
         let from = if self.table.hints.wants_copy() { CHECKPOINT_FROM_PERMILLE } else { CHECKPOINT_OVERDUE_PERMILLE };
-        if log.age_permille(None) >= from || log.is_damaged() {
+        if log.space().age_permille(None) >= from || log.is_damaged() {
             self.table.report_log_filling();
         }
     }

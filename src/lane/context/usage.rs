@@ -17,14 +17,14 @@ impl<P: Platform> Context<P> {
     /// stream reports that a checkpoint is overdue.
     pub(crate) fn log_used_permille(&self, shard: ShardId, is_stream: bool) -> u16 {
         if !is_stream {
-            return self.log.pinned_permille(shard);
+            return self.log.space().pinned_permille(shard);
         }
         self.streams_used_permille(Some(shard))
     }
 
     /// Returns [`Context::log_used_permille`] of a stream, or the largest of all streams.
     pub(crate) fn streams_used_permille(&self, shard: Option<ShardId>) -> u16 {
-        let used = self.log.age_permille(shard);
+        let used = self.log.space().age_permille(shard);
         if self.is_short_of_room(shard) { used.max(CHECKPOINT_OVERDUE_PERMILLE) } else { used }
     }
 
@@ -56,7 +56,7 @@ impl<P: Platform> Context<P> {
     pub(crate) fn is_short_of_room(&self, shard: Option<ShardId>) -> bool {
         self.admission.shortage.is_some_and(|(len_bytes, rejected_at)| {
             self.now.since(rejected_at) < SHORTAGE_LIFETIME
-                && self.log.room_for_all(shard, len_bytes) == Err(NoRoom::Full)
+                && self.log.space().room_for_all(shard, len_bytes) == Err(NoRoom::Full)
         })
     }
 }

@@ -219,7 +219,7 @@ impl HealthCheck {
     /// Reports a log that a write has just filled, so that the acknowledgement of that write says so.
     #[inline]
     pub(crate) fn on_write<D: Disk>(&mut self, shards: &mut [Shard], log: &Log<D>) {
-        if self.impairment.is_none() && log.is_filled() {
+        if self.impairment.is_none() && log.space().is_filled() {
             self.impairment = Some(Impairment::LogFull);
             self.update_fitness(shards);
         }

@@ -40,14 +40,14 @@ impl SpaceWatch {
         let is_missed =
             |shard: &Shard| shard.keeper.is_for_machine() && shard.commit_samples.may_lack_commits(&shard.raft);
         cx.admission.misses_machine =
-            cx.log.has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
+            cx.log.space().has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
         if !self.has_recovered(cx) {
             return;
         }
         let is_first = !core::mem::replace(&mut self.has_reviewed, true);
         cx.log.review_space();
-        if !is_first && cx.log.is_usage_known() {
-            cx.observer.log_usage(cx.log.usage(), cx.clients.rejected_submits.log_full);
+        if !is_first && cx.log.space().is_usage_known() {
+            cx.observer.log_usage(cx.log.space().usage(), cx.clients.rejected_submits.log_full);
             if let Some(streams) = &cx.streams {
                 streams.report_log_usage(&cx.log);
             }

@@ -14,7 +14,7 @@ impl<P: Platform> Context<P> {
         if submit.session == STATE_SESSION {
             let is_rival = submit.timestamp.0 == 0 && submit.payload.len() > STATE_MARKER_BYTES;
             let remaining_bytes =
-                if is_rival { self.log.rival_state_bytes(submit.shard, submit.serial) } else { submit.serial };
+                if is_rival { self.log.space().rival_state_bytes(submit.shard, submit.serial) } else { submit.serial };
             RecordClass::StatePart { remaining_bytes }
         } else if !self.is_reserved(submit.shard) {
             RecordClass::Record
@@ -48,7 +48,7 @@ impl<P: Platform> Context<P> {
         submit: &SubmitRequest<'_>,
     ) -> Option<Outcome> {
         let shard = submit.shard;
-        if self.admission.misses_machine && class == RecordClass::Record && self.log.exceeds_share(shard) {
+        if self.admission.misses_machine && class == RecordClass::Record && self.log.space().exceeds_share(shard) {
             return Some(Outcome::Busy(BusyReason::Room));
         }
         if self.is_reserved(shard) && class != RecordClass::Snapshot && raft.needs_spent_follower(self.now) {

@@ -140,5 +140,5 @@ fn has_unfit_majority(raft: &Raft, now: Time) -> bool {
 }
 
 pub(crate) fn is_full<D: Disk>(log: &Log<D>) -> bool {
-    log.is_filled() || log.room_for(0) == Err(NoRoom::Full)
+    log.space().is_filled() || log.room_for(0) == Err(NoRoom::Full)
 }

@@ -45,7 +45,7 @@ impl Shard {
                 Message::Append { term, previous, is_beginning, entries_term: term, count: 0, commit, round, released };
             self.step(cx, Input::Peer { from, message: empty }, &[]);
         }
-        if cx.log.room_for_replicated(records).is_ok() {
+        if cx.log.space().room_for_replicated(records).is_ok() {
             return Some(message);
         }
         if let Some(last) = self.raft.drop_conflicting(from, &message) {

@@ -93,8 +93,10 @@ impl Subscribers {
 /// Whether the gateway must release old entries of a shard.
 fn is_release_due<P: Platform>(cx: &Context<P>, shard: ShardId, raft: &Raft) -> bool {
     // A follower that catches up gets quiet shards first. Their entries are older in its log than in this one.
-    let may_fill_follower = || raft.has_impaired_follower(cx.now) && !cx.log.is_filled();
-    cx.is_reserved(shard) && raft.role() == Role::Leader && (cx.log.pins_old_segment(shard) || may_fill_follower())
+    let may_fill_follower = || raft.has_impaired_follower(cx.now) && !cx.log.space().is_filled();
+    cx.is_reserved(shard)
+        && raft.role() == Role::Leader
+        && (cx.log.space().pins_old_segment(shard) || may_fill_follower())
 }
 
 impl Subscriber {

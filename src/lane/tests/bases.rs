@@ -142,7 +142,7 @@ fn covered_entries_can_be_dropped_once_the_commit_index_reaches_the_base_state()
         let status = follower.bench.lane.status(ShardId(0)).unwrap();
         assert_eq!((status.last.index, status.commit), (Index(50), Index(50)));
         follower.bench.run_turns(8, &[]);
-        let used = follower.bench.lane.context.log.usage().used_bytes;
+        let used = follower.bench.lane.context.log.space().usage().used_bytes;
         assert!(used < SEGMENT_BYTES, "base with the state at {scanned}: {used} bytes are still needed");
     }
 }

@@ -55,7 +55,7 @@ fn gateway_leaves_a_majority_the_room_for_a_snapshot() {
 #[test]
 fn one_full_follower_stops_the_gateway_only_while_the_other_is_silent() {
     let (mut trio, shard) = (gateway_trio(&[1]), ShardId(1));
-    while !trio.lanes[1].context.log.has_spent_reserve() {
+    while !trio.lanes[1].context.log.space().has_spent_reserve() {
         assert!(commits(&mut trio, shard, 0));
     }
     trio.isolate(2);

@@ -45,7 +45,7 @@ impl<D: Disk> Log<D> {
     /// If the entry does not follow the shard's last one, or if anything was appended after [`Log::reserve`].
     pub fn append_reserved(&mut self, reserved: ReservedEntry, entry: NewEntry) {
         if let Some((position, header)) = self.writer.append_reserved(&mut self.shards, reserved, entry) {
-            self.note_appended(position, &header);
+            self.keeper.note_appended(&mut self.shards.logs[position], self.writer.head(), &header);
         }
     }
 
@@ -66,7 +66,7 @@ impl<D: Disk> Log<D> {
             let span_bytes = record::span_bytes(header.len_bytes as usize);
             assert!(at + span_bytes <= records.len(), "the records are whole");
             self.writer.add_entry(&mut self.shards, position, &header, begin.plus(at));
-            self.note_appended(position, &header);
+            self.keeper.note_appended(&mut self.shards.logs[position], self.writer.head(), &header);
             at += span_bytes;
         }
         self.writer.end_entries(position, &mut self.shards.logs[position]);
@@ -83,7 +83,7 @@ impl<D: Disk> Log<D> {
     pub fn restart_after(&mut self, shard: ShardId, before: EntryId, content: BaseContent<'_>) {
         let position = self.shards.position_of(shard);
         self.writer.restart_after(&mut self.disk, &mut self.shards, position, before, content);
-        self.update_state_room(position);
+        self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
     }
 
     /// Drops the shard's entries after `last`. If they are in flight, they are never reported as durable. The disk
@@ -93,9 +93,10 @@ impl<D: Disk> Log<D> {
         let log = &mut self.shards.logs[position];
         assert!(last >= log.retention.droppable(), "shard {shard}: truncating droppable entries after {last}");
         if self.writer.truncate_after(position, log, last) {
-            self.needed.is_stale = true;
+            self.keeper.note_changed(log, self.writer.head());
+        } else {
+            self.keeper.update_state_room(log, self.writer.head());
         }
-        self.update_state_room(position);
     }
 
     /// Records how much of each shard's log is committed, if that has grown. Call it now and then: after a restart,
@@ -152,7 +153,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn set_charter(&mut self, shard: ShardId, charter: Charter) {
         let position = self.shards.position_of(shard);
         self.shards.logs[position].retention.charter = charter;
-        self.update_state_room(position);
+        self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
         self.writer.journal_mut().note_charter(&self.shards.logs[position]);
     }
 

@@ -2,3 +2,4 @@
 //! out its decisions.
 
 mod appends;
+mod space;

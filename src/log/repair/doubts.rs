@@ -120,8 +120,8 @@ impl<D: Disk> Log<D> {
         self.shards.is_restarted = false;
         self.writer.note_linked(&mut self.disk, &mut self.shards, position, has_new_base);
         self.note_lost_entries(position);
-        self.update_state_room(position);
-        self.needed.count_soon();
+        self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
+        self.keeper.count_soon();
         self.doubts.recovered_shard(&self.shards.logs[position])
     }
 
@@ -133,7 +133,7 @@ impl<D: Disk> Log<D> {
         let first = log.first_open_guess();
         let last = first.and(log.guessed().last().map(|indexes| Index(indexes.end - 1)));
         self.update_retention(position, RetentionEvent::Guessed(first));
-        self.needed.count_soon();
+        self.keeper.count_soon();
         if !self.is_journaled(shard) {
             self.writer.journal_mut().cover(position, &self.shards.logs[position]);
         }

@@ -20,7 +20,7 @@ use crate::log::repair::OVERDUE_TICKS;
 use crate::log::repair::holes::LogHole;
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
-use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS};
+use crate::log::space::room::PatchRoom;
 use crate::log::write::copies::StagedCopies;
 use crate::log::write::head::{COPY_BYTES, Priority};
 use crate::types::{EntryId, Index, KeepRule, NodeId, ShardId, Term};
@@ -67,19 +67,6 @@ impl PatchProgress {
     }
 }
 
-/// The entries that a log has room to patch. Patches must not take the room with which a full log frees itself.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PatchRoom {
-    All,
-    /// Uncommitted entries, entries that the lane must read before the log drops anything of their shard, and the
-    /// needed entries in the segment that waits for its rewrite.
-    Urgent {
-        rewritten: Option<u32>,
-        /// Whether a rewrite is freeing room. The lane's entries then wait for it.
-        is_rewriting: bool,
-    },
-}
-
 impl PatchRoom {
     /// Returns the part of these entries of one extent that may be patched.
     fn allowed(self, log: &ShardLog, indexes: Range<u64>, is_awaited: bool) -> Range<u64> {
@@ -97,22 +84,9 @@ impl PatchRoom {
 }
 
 impl<D: Disk> Log<D> {
-    fn patch_room(&self) -> PatchRoom {
-        let leaves_room = |room: FreeRoom| room.leaves(self.writer.head().copies_write_bytes() as u64, PATCH_EIGHTHS);
-        if leaves_room(self.writer.head().allowed_room(0))
-            && self.writer.head().existing_room(0).is_none_or(leaves_room)
-        {
-            return PatchRoom::All;
-        }
-        PatchRoom::Urgent {
-            rewritten: self.needed.has_garbage(&self.writer.head().lengths()).then_some(self.writer.head().needed),
-            is_rewriting: self.rewrites.is_active,
-        }
-    }
-
     /// Returns an unreadable entry to request from the peers now.
     pub(super) fn next_lost_entry(&mut self) -> Option<(ShardId, EntryId)> {
-        let (write_bytes, room) = (self.writer.head().copies_write_bytes(), self.patch_room());
+        let (write_bytes, room) = (self.writer.head().copies_write_bytes(), self.space().patch_room());
         let repairs = &mut self.repairs;
         let received_bytes: usize = repairs.patching.received.iter().map(|copy| copy.bytes.len()).sum();
         if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
@@ -189,13 +163,13 @@ impl<D: Disk> Log<D> {
     fn adopt_patch(&mut self, shard: usize, patch: DiskExtent) {
         self.reader.damaged_mut().remove(shard, &patch);
         self.shards.logs[shard].add_patch(patch);
-        self.needed.count_soon();
+        self.keeper.count_soon();
     }
 
     /// Appends one write of the received copies, if it fits.
     fn append_patches(&mut self) {
         let mut received = core::mem::take(&mut self.repairs.patching.received);
-        let room = self.patch_room();
+        let room = self.space().patch_room();
         received.retain(|ReceivedCopy { shard, header, .. }| {
             let log = &self.shards.logs[*shard];
             let is_awaited =
@@ -262,7 +236,7 @@ impl<D: Disk> Log<D> {
                 let entries =
                     describe_entries(self.shards.logs[read.shard].shard, read.indexes.start, read.indexes.end);
                 let damage = self.describe_damage(read.place);
-                let what = match self.patch_room() {
+                let what = match self.space().patch_room() {
                     PatchRoom::All => format!("{damage}, and no other node has sent {entries}"),
                     PatchRoom::Urgent { .. } => format!("{damage}, and the log is too full for a copy of {entries}"),
                 };
@@ -336,8 +310,8 @@ impl<D: Disk> Log<D> {
     /// Drops the shard's entries up to `before`, all of which are only on the disk, and appends its base.
     fn begin_after(&mut self, position: usize, before: EntryId, state: &[u8], priority: Priority) {
         self.writer.begin_after(&mut self.disk, &mut self.shards, position, before, state, priority);
-        self.update_state_room(position);
-        self.reclaim.search_again();
+        self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
+        self.keeper.search_again();
     }
 }
 

@@ -32,8 +32,8 @@ use crate::limits::SHARDS_MAX;
 use crate::log::format::members::{BaseContent, MembersHistory};
 use crate::log::format::record::{self, LogTail, RecordHeader, WriterState};
 use crate::log::open::error::OpenError;
+use crate::log::space::needed::ShardNeed;
 use crate::log::space::retention::ShardRetention;
-use crate::log::write::needed::ShardNeed;
 use crate::types::{ClusterId, EntryId, Index, ShardId, Term, Vote};
 
 /// Minimum capacity that a shard keeps for memory extents.

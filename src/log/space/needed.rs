@@ -4,6 +4,7 @@
 //! entry is *garbage*: released and superseded entries, votes and padding.
 
 use crate::limits::BATCH_BYTES_MAX;
+use crate::types::Index;
 
 /// A log rewrites entries only while this part of its limit is garbage. That bounds their share of its writes.
 pub(in crate::log) const GARBAGE_DIVISOR: u64 = 16;
@@ -127,5 +128,28 @@ impl NeededBytes {
     /// Returns whether rewriting frees enough.
     pub(in crate::log) fn has_garbage(&self, log: &LogLengths) -> bool {
         self.budget_bytes > 0 && log.used_bytes.saturating_sub(self.bytes) >= log.limit_bytes / GARBAGE_DIVISOR
+    }
+}
+
+/// The bytes that one shard needs.
+#[derive(Debug, Default)]
+pub(in crate::log) struct ShardNeed {
+    /// Length of the entries after `after`. Appends add to it.
+    pub(in crate::log) bytes: u64,
+    pub(in crate::log) after: Option<Index>,
+    /// Length of the entries with which this leader has drawn on a full log's reserve since the shard's last release.
+    pub(in crate::log) drawn_bytes: u64,
+    /// Whether the log's number of machines includes the shard.
+    pub(in crate::log) is_counted: bool,
+    /// Room that the log keeps for the next state of the shard's machine.
+    pub(in crate::log) state_room_bytes: u64,
+    /// That room if the machine is oversized, or else 0.
+    pub(in crate::log) oversized_bytes: u64,
+}
+
+impl ShardNeed {
+    /// Notes that the shard's extents have changed.
+    pub(in crate::log) fn invalidate(&mut self) {
+        self.after = None;
     }
 }

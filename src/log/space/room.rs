@@ -277,3 +277,16 @@ impl LogFill {
         self.free.leaves(bytes, eighths) && self.existing.is_none_or(|existing| existing.leaves(bytes, eighths))
     }
 }
+
+/// The entries that a log has room to patch. Patches must not take the room with which a full log frees itself.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::log) enum PatchRoom {
+    All,
+    /// Uncommitted entries, entries that the lane must read before the log drops anything of their shard, and the
+    /// needed entries in the segment that waits for its rewrite.
+    Urgent {
+        rewritten: Option<u32>,
+        /// Whether a rewrite is freeing room. The lane's entries then wait for it.
+        is_rewriting: bool,
+    },
+}

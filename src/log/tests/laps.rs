@@ -179,7 +179,7 @@ impl LapTest {
         let keep = last.saturating_sub(self.random.below(replaced_max)).max(self.committed_in(shard));
         let payload = self.payload(self.changes.len() as u64 + 1);
         let bytes = records(shard, self.term + 1, keep + 1, core::slice::from_ref(&payload));
-        if self.log.room_for_replicated(&bytes).is_ok() {
+        if self.log.space().room_for_replicated(&bytes).is_ok() {
             self.term += 1;
             self.log.truncate_after(ShardId(shard), Index(keep));
             self.log.append_replicated(ShardId(shard), &bytes);

@@ -46,7 +46,7 @@ fn a_log_says_at_opening_that_it_cut_off_a_write() {
         append(&mut log, 1, 1, &[7; 5000]);
         submit_and_poll(&mut log);
     }
-    let (mut image, end) = (log.disk().image.clone(), log.usage().used_bytes as usize);
+    let (mut image, end) = (log.disk().image.clone(), log.space().usage().used_bytes as usize);
     drop(log);
     assert_eq!(open(image.clone(), &pool).unwrap().0.torn_write(), None);
     // Damages the last record's payload: less than a block of padding follows it.

@@ -150,7 +150,7 @@ enum PollEvent {
 fn poll(log: &mut Log<MemDisk>) -> Vec<PollEvent> {
     let (mut events, mut reported) = (Vec::new(), Vec::new());
     log.poll(&mut |event| events.push(event));
-    log.reclaim_segment(&mut |_, _| {}, &mut |event| events.push(event));
+    log.reclaim_segment(&mut |_, _, _| {}, &mut |event| events.push(event));
     log.rewrite_needed(&mut |_, _, _| {}, &mut |event| events.push(event));
     for event in events {
         reported.push(match event {

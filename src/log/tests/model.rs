@@ -104,7 +104,7 @@ impl ModelTest {
     /// Replaces the shard's entries after `keep`, if there is room.
     fn supersede(&mut self, shard: u32, keep: u64, term: u64, payloads: Vec<Vec<u8>>) -> bool {
         let bytes = records(shard, term, keep + 1, &payloads);
-        if self.log.room_for_replicated(&bytes).is_err() {
+        if self.log.space().room_for_replicated(&bytes).is_err() {
             return false;
         }
         let before = self.entries(shard);

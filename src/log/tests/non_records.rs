@@ -177,12 +177,12 @@ fn machine_keeps_to_its_share_while_the_next_state_of_another_machine_is_missing
     let mut log = start(Image::default());
     append_state_part(&mut log);
     log.append(NewEntry { session: STATE_SESSION, flags: FLAG_MORE, ..new_entry(1, id(1, 1), b"part") }, b"part");
-    write_until(&mut log, |log| log.exceeds_share(ShardId(1)));
+    write_until(&mut log, |log| log.space().exceeds_share(ShardId(1)));
     assert!(4 * log.shards.logs[0].need.bytes < log.writer.head().limit_bytes());
     log.set_charter(QUIET, Charter { purpose: Purpose::Machine, ..Charter::default() });
     log.set_released(QUIET, Index(1));
     append(&mut log, QUIET.0, 1, b"a released command");
-    assert!(log.has_several_machines());
+    assert!(log.space().has_several_machines());
     log.set_charter(QUIET, Charter::default());
-    assert!(!log.has_several_machines());
+    assert!(!log.space().has_several_machines());
 }

@@ -229,7 +229,7 @@ fn full_log_continues(shards: u32, votes: bool) {
     for _ in 0..2000 {
         let first = log.last(ShardId(1)).index.0 + 1;
         let records = records(1, 1, first, &[vec![3; 400]]);
-        if log.room_for_replicated(&records).is_ok() {
+        if log.space().room_for_replicated(&records).is_ok() {
             log.append_replicated(ShardId(1), &records);
         }
         submit_and_poll(&mut log);
@@ -298,7 +298,8 @@ fn last_room_is_for_the_shard_that_pins_the_log() {
     let pool = BufferPool::new(4);
     let (mut log, _) = start(Image::default(), &pool, circular(4)).unwrap();
     append(&mut log, 4, 1, b"uncommitted");
-    let room_of = |log: &Log<MemDisk>, shard: u32| log.room_for_replicated(&records(shard, 1, 2, &[vec![7; 2000]]));
+    let room_of =
+        |log: &Log<MemDisk>, shard: u32| log.space().room_for_replicated(&records(shard, 1, 2, &[vec![7; 2000]]));
     while room_of(&log, 1).is_ok() {
         append(&mut log, 1, 1, &[7; 2000]);
         submit_and_poll(&mut log);
@@ -309,7 +310,7 @@ fn last_room_is_for_the_shard_that_pins_the_log() {
     log.set_committed(ShardId(4), Index(1));
     poll(&mut log);
     poll(&mut log);
-    assert_eq!(room_of(&log, 1), Ok(()), "{:?}", log.usage());
+    assert_eq!(room_of(&log, 1), Ok(()), "{:?}", log.space().usage());
 }
 
 #[test]

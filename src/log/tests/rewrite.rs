@@ -40,7 +40,7 @@ fn await_room(log: &mut Log<MemDisk>) -> bool {
             return log.room_for(2000).is_ok();
         }
     }
-    panic!("the log stays busy: {:?}", log.rewrites);
+    panic!("the log stays busy: {:?}", log.keeper);
 }
 
 /// Appends a committed entry to the quiet shard, and returns it.
@@ -67,7 +67,7 @@ fn consume(log: &mut Log<MemDisk>) -> bool {
 fn consume_segments(log: &mut Log<MemDisk>, segments: u64) {
     let goal = u64::from(log.writer.head().next.segment) + segments;
     while u64::from(log.writer.head().next.segment) < goal {
-        assert!(consume(log), "{:?}", log.usage());
+        assert!(consume(log), "{:?}", log.space().usage());
         log.evict_durable();
     }
     turn(log);
@@ -122,7 +122,7 @@ fn log_accepts_records_while_most_of_it_is_needed() {
     let mut log = start(Image::default());
     let entries: Vec<Entry> = (0..140).map(|_| append_quiet(&mut log, 1920)).collect();
     consume_segments(&mut log, 4 * SEGMENTS);
-    let usage = log.usage();
+    let usage = log.space().usage();
     assert!(usage.used_bytes < 6 * SEGMENT_BYTES && usage.pinned_by == Some(QUIET), "{usage:?}");
     assert_eq!(read_all(&mut restart(&log), QUIET.0, 1 << 20), entries);
 }
@@ -174,7 +174,7 @@ fn uncommitted_and_damaged_entries_are_not_rewritten() {
         }
         while consume(&mut log) {}
         assert_eq!((log.metrics().rewritten_bytes, log.first(QUIET)), (0, Index(1)));
-        assert!(log.usage().used_bytes > 6 * SEGMENT_BYTES, "operators see that the log is full");
+        assert!(log.space().usage().used_bytes > 6 * SEGMENT_BYTES, "operators see that the log is full");
     }
 }
 
@@ -197,9 +197,13 @@ fn rewrite_of_long_entries_ends_or_leaves_room_for_a_snapshot() {
             log.review_space();
             await_room(&mut log);
         }
-        assert_eq!(log.room_for_snapshot(1000), Ok(()), "{len_bytes} bytes, then {short_entries} short entries");
+        assert_eq!(
+            log.room_for_class(None, crate::log::RecordClass::Snapshot, 1000),
+            Ok(()),
+            "{len_bytes} bytes, then {short_entries} short entries"
+        );
         freed += usize::from(log.writer.head().needed > 0);
-        blocked += usize::from(!log.can_rewrite());
+        blocked += usize::from(!log.keeper.can_rewrite());
     }
     assert!(freed > 0 && blocked > 0, "{freed} logs have freed a segment, and {blocked} could not");
 }

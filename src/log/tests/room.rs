@@ -20,7 +20,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
     let mut appended = 0;
     let mut full_for_leaders = 0;
     let full = loop {
-        match log.room_for_replicated(&of_leader(1000)) {
+        match log.space().room_for_replicated(&of_leader(1000)) {
             Ok(()) => append(&mut log, 1, 1, &[7; 1000]),
             Err(NoRoom::Full) => break log.last(ShardId(1)),
             Err(NoRoom::Busy) => panic!("a disk that answers at once is never busy"),
@@ -34,7 +34,11 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
     assert!(full_for_leaders * 16 > appended, "leaders stop earlier: {full_for_leaders} of {appended}");
     assert_eq!(log.disk().image.0.len(), 3);
     assert_eq!(log.room_for(1000), Err(NoRoom::Full));
-    assert_eq!(log.room_for_replicated(&of_kind(RecordKind::Noop, 1)), Ok(()), "a leader's no-op is still accepted");
+    assert_eq!(
+        log.space().room_for_replicated(&of_kind(RecordKind::Noop, 1)),
+        Ok(()),
+        "a leader's no-op is still accepted"
+    );
     for term in 2..8 {
         assert_eq!(log.writer().room_for_vote(), Ok(()));
         log.append_vote(ShardId(1), vote(term, 2));
@@ -74,7 +78,7 @@ fn control_records_do_not_use_the_room_for_votes() {
         let mut appended = 0;
         loop {
             let record = of_kind(kind, appended + 1);
-            if log.room_for_replicated(&record) != Ok(()) {
+            if log.space().room_for_replicated(&record) != Ok(()) {
                 break;
             }
             log.append_replicated(ShardId(1), &record);
@@ -87,8 +91,8 @@ fn control_records_do_not_use_the_room_for_votes() {
         }
         assert!(appended > 100, "{appended}");
         let first = of_kind(kind, appended + 1);
-        assert_eq!(log.room_for_replicated(&first), Err(NoRoom::Full));
-        assert_eq!(log.room_for_replicated(&of_kind(RecordKind::Noop, appended + 1)), Ok(()));
+        assert_eq!(log.space().room_for_replicated(&first), Err(NoRoom::Full));
+        assert_eq!(log.space().room_for_replicated(&of_kind(RecordKind::Noop, appended + 1)), Ok(()));
         for term in 2..8 {
             log.append_vote(ShardId(1), vote(term, 2));
             assert_eq!(submit_and_poll(&mut log), [PollEvent::Vote(1, vote(term, 2))]);
@@ -103,14 +107,17 @@ fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
     poll(&mut log);
     log.disk_mut().no_space = true;
     let (mut reported, mut full_for_leaders) = (Vec::new(), 0);
-    while log.room_for_replicated(&of_leader(1000)) == Ok(()) {
+    while log.space().room_for_replicated(&of_leader(1000)) == Ok(()) {
         full_for_leaders += usize::from(log.room_for(1000) == Err(NoRoom::Full));
         append(&mut log, 1, 1, &[7; 1000]);
         reported.extend(submit_and_poll(&mut log));
     }
     assert_eq!(reported.iter().filter(|reported| **reported == PollEvent::NoSpace).count(), 1, "{reported:?}");
     assert!(full_for_leaders > 1, "a leader stops before its followers have to");
-    assert_eq!((log.room_for(1000), log.room_for_replicated(&of_leader(1000))), (Err(NoRoom::Full), Err(NoRoom::Full)));
+    assert_eq!(
+        (log.room_for(1000), log.space().room_for_replicated(&of_leader(1000))),
+        (Err(NoRoom::Full), Err(NoRoom::Full))
+    );
     // The log still serves reads and accepts votes and no-ops.
     let full = log.last(ShardId(1));
     assert_eq!(read_all(&mut log, 1, 1 << 20).len() as u64, full.index.0);
@@ -123,7 +130,7 @@ fn without_space_for_the_next_segment_the_log_is_full_until_there_is_some() {
 
     log.disk_mut().no_space = false;
     assert_eq!(poll(&mut log), [PollEvent::SpaceAgain]);
-    assert_eq!((log.room_for(1000), log.room_for_replicated(&of_leader(1000))), (Ok(()), Ok(())));
+    assert_eq!((log.room_for(1000), log.space().room_for_replicated(&of_leader(1000))), (Ok(()), Ok(())));
     append(&mut log, 1, 3, &[7; 1000]);
     assert_eq!(submit_and_poll(&mut log), [PollEvent::Entries(1, id(3, full.index.0 + 2))]);
 }
@@ -135,7 +142,7 @@ fn write_segments(log: &mut Log<MemDisk>, segments: u32) -> Vec<PollEvent> {
         for _ in 0..4 {
             reported.extend(submit_and_poll(log));
         }
-        assert_eq!(log.room_for(1900), Ok(()), "{:?}", log.usage());
+        assert_eq!(log.room_for(1900), Ok(()), "{:?}", log.space().usage());
         let last = append(log, 1, 1, &[7; 1900]);
         log.set_committed(ShardId(1), last.index);
     }
@@ -157,12 +164,12 @@ fn log_on_a_full_filesystem_overwrites_its_oldest_segment() {
     let mut reported = write_segments(&mut log, 20);
     reported.retain(|event| matches!(event, PollEvent::NoSpace | PollEvent::SpaceAgain));
     assert_eq!(reported, [PollEvent::NoSpace]);
-    assert_eq!((log.disk().image.0.len(), log.usage().capacity_bytes), (5, 5 * SEGMENT_BYTES));
+    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (5, 5 * SEGMENT_BYTES));
     assert!(read_all(&mut reopen(&log, 16), 1, 1 << 20).len() > 3 * 30);
 
     log.disk_mut().no_space = false;
     assert!(write_segments(&mut log, 1).contains(&PollEvent::SpaceAgain));
-    assert_eq!((log.disk().image.0.len(), log.usage().capacity_bytes), (16, 16 * SEGMENT_BYTES));
+    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (16, 16 * SEGMENT_BYTES));
 }
 
 #[test]

@@ -442,6 +442,16 @@ impl WriteHead {
         self.version >= batch::NUMBERED_LOG && !self.has_bundles
     }
 
+    /// Returns the room for copies of this length. Each write has padding, and may leave the end of a segment unused.
+    pub(in crate::log) fn copies_room_bytes(&self, bytes: u64) -> u64 {
+        self.padded_bytes(bytes) + bytes.min(self.copies_write_bytes() as u64)
+    }
+
+    /// Returns the length of copies with the padding of their writes.
+    pub(in crate::log) fn padded_bytes(&self, bytes: u64) -> u64 {
+        bytes + bytes / 64 + 2 * self.block as u64
+    }
+
     /// Gives new batches at least this format version.
     pub(super) fn require_version(&mut self, version: u8) {
         self.version = self.version.max(version);

@@ -103,7 +103,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
         {
             let Ok((first, _)) = record::decode_header(&records) else { break };
             if first.index > self.log.last(shard).index.0 {
-                self.await_room(|log| log.room_for_replicated(&records))?;
+                self.await_room(|log| log.space().room_for_replicated(&records))?;
                 self.log.append_replicated(shard, &records);
             }
         }
@@ -148,7 +148,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
                 Ok(()) => return Ok(()),
                 Err(NoRoom::Busy) => self.turn()?,
                 Err(NoRoom::Full) => {
-                    return Err(RestoreFailure::Full { capacity_bytes: self.log.usage().capacity_bytes });
+                    return Err(RestoreFailure::Full { capacity_bytes: self.log.space().usage().capacity_bytes });
                 }
             }
         }
