@@ -21,7 +21,7 @@ impl<P: Platform> Lane<P> {
         cx.catch_ups.add_peer(peer, shards);
         cx.heartbeats.add_peer(peer, shards, cx.now);
         cx.latencies.add_peer(peer);
-        cx.log.expect_peers();
+        cx.log.repairer_mut().expect_peers();
     }
 
     /// Sets the peers that the configuration no longer has. No survey waits for them, unless they vote.
@@ -70,7 +70,7 @@ impl<P: Platform> Lane<P> {
     /// Repairs the batch at these offsets of a segment, if it is damaged.
     #[cfg(any(test, feature = "sim"))]
     pub(crate) fn repair_batch(&mut self, segment: u32, batch: core::ops::Range<u32>) {
-        self.context.log.repair(segment, batch);
+        self.context.log.repairer_mut().repair(segment, batch);
     }
 
     /// Returns the sequence up to which the log is durable.
@@ -100,7 +100,7 @@ impl<P: Platform> Lane<P> {
     /// Notes whether a file of the log is missing or has the wrong length.
     #[cfg(feature = "node")]
     pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
-        self.context.log.set_lost_files(has_lost_files);
+        self.context.log.repairer_mut().set_lost_files(has_lost_files);
     }
 
     /// Notes whether a log of the node would be lost if the process ended.
@@ -111,6 +111,6 @@ impl<P: Platform> Lane<P> {
 
     /// Returns the number of repairs that the log has written since the lane started.
     pub(crate) fn repairs_written(&self) -> u64 {
-        self.context.log.repairs_written()
+        self.context.log.repairer().repairs_written()
     }
 }

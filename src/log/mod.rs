@@ -106,11 +106,12 @@ pub(crate) use self::read::damaged::ShardDamage;
 use self::read::fetch::EntryFetcher;
 use self::read::reader::EntryReader;
 use self::read::view::EntryView;
-pub(crate) use self::repair::OVERDUE_TICKS;
+use self::repair::Repairer;
 pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
-use self::repair::doubts::OpenDoubts;
-use self::repair::{REPAIR_READ, REPAIR_WRITE, Repairs};
+pub(crate) use self::repair::in_place::OVERDUE_TICKS;
+use self::repair::in_place::REPAIR_READ;
+use self::repair::window::REPAIR_WRITE;
 pub(crate) use self::shards::chain::ChainMeans;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 pub(crate) use self::shards::chain::ChainSearch;
@@ -121,6 +122,7 @@ pub use self::space::retention::Reclaim;
 pub(crate) use self::space::room::RecordClass;
 pub use self::write::append::{ChecksumMismatch, ReservedEntry};
 use self::write::batch_writer::BatchWriter;
+use self::write::head::Priority;
 use crate::io::pool::BufferPool;
 use crate::io::{Disk, DiskEvent};
 use crate::limits::{BLOCK_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -131,6 +133,9 @@ use crate::types::{EntryId, Index, KeepRule, ShardId};
 pub const POOL_CHUNKS_MIN: usize = 4;
 
 /// One lane's log over its disk.
+///
+/// The log keeps the disk and the shards, and lends them to four owners for one call at a time. Each owner has private
+/// fields. The journal belongs to the writer, because batches wait for it.
 #[derive(Debug)]
 pub struct Log<D> {
     disk: D,
@@ -138,8 +143,7 @@ pub struct Log<D> {
     writer: BatchWriter,
     reader: EntryReader,
     keeper: SpaceKeeper,
-    repairs: Repairs,
-    doubts: OpenDoubts,
+    repairer: Repairer,
     events: VecDeque<DiskEvent>,
     torn: Option<String>,
 }
@@ -175,8 +179,7 @@ impl<D: Disk> Log<D> {
         let reader = EntryReader::new((pool.chunk_count() / 4).max(1));
         let writer = BatchWriter::new(&disk, pool, &options, &mut recovered).map_err(OpenError::Disk)?;
         let mut log = Log {
-            repairs: Repairs::new(has_peers, &recovered.damaged, &recovered.shards.holes),
-            doubts: OpenDoubts::new(&recovered.shards, proof),
+            repairer: Repairer::new(has_peers, &recovered, proof),
             shards: recovered.shards,
             keeper: SpaceKeeper::new(writer.head()),
             writer,
@@ -189,10 +192,13 @@ impl<D: Disk> Log<D> {
         let rule = if options.reclaim == Reclaim::Oldest { KeepRule::Oldest } else { KeepRule::Checkpointed };
         for position in 0..log.shards.logs.len() {
             log.set_rule(log.shards.logs[position].shard, rule);
-            log.note_lost_entries(position);
+            log.reader.damaged_mut().add_all_lost(position, &log.shards.logs[position]);
         }
         if recovered.is_end_doubtful {
-            log.note_doubts();
+            // The next write destroys the reason for the doubt, so the votes must say it.
+            for position in 0..log.shards.logs.len() {
+                log.writer.append_vote_again(&mut log.disk, &mut log.shards, position, Priority::High);
+            }
         }
         Ok((log, recovered_shards))
     }
@@ -238,7 +244,7 @@ impl<D: Disk> Log<D> {
             self.writer.reclaim_chunks(&mut self.shards, || self.reader.evict());
             // An index would hide a doubt from the next start.
             if self.writer.is_index_due()
-                && !self.doubts.has_any()
+                && !self.repairer.doubts().has_any()
                 && let Some(chunk) = self.reader.acquire(self.writer.pool())
             {
                 self.writer.write_index(&mut self.disk, &self.shards, chunk);
@@ -264,21 +270,33 @@ impl<D: Disk> Log<D> {
     /// Processes one event. Returns whether a read has ended.
     fn handle_event(&mut self, event: DiskEvent, sink: &mut impl FnMut(LogEvent)) -> bool {
         match event {
-            DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => return self.repair_written(sink),
+            DiskEvent::Written(proof) if proof.sequence() == REPAIR_WRITE => {
+                return self.repairer.note_written(&self.disk, &mut self.writer, self.reader.damaged_mut(), sink);
+            }
             DiskEvent::Written(proof) => self.writer.note_written(&mut self.disk, &self.shards, proof),
             DiskEvent::SegmentCreated(segment) => self.writer.note_segment_created(&mut self.disk, segment),
             DiskEvent::SegmentDelayed { segment, error } => self.writer.note_segment_delayed(segment, error),
             DiskEvent::Failed(error) => self.writer.fail(error),
-            DiskEvent::Read { token: REPAIR_READ, chunk } => return self.finish_repair_read(chunk, sink),
+            DiskEvent::Read { token: REPAIR_READ, chunk } => {
+                let damaged = self.reader.damaged_mut();
+                return self.repairer.finish_read(chunk, &self.disk, &self.shards, &mut self.writer, damaged, sink);
+            }
             DiskEvent::Read { token, mut chunk } => {
                 let bytes = chunk.freeze(self.reader.len_bytes(token));
                 if self.reader.complete_sweep(token, &bytes, &self.writer.head().identity, &self.shards) {
                     return true;
                 }
-                self.finish_reread(token, &bytes);
+                self.repairer.finish_reread(
+                    token,
+                    &bytes,
+                    &mut self.disk,
+                    &mut self.shards,
+                    &self.writer,
+                    &mut self.reader,
+                );
                 for (place, error) in self.reader.complete(token, bytes, &self.writer.head().identity, &mut self.shards)
                 {
-                    if place.is_none_or(|place| self.repairs.add_from_read(place)) {
+                    if place.is_none_or(|place| self.repairer.add_from_read(place)) {
                         sink(LogEvent::Damaged(error));
                     }
                 }
@@ -286,6 +304,25 @@ impl<D: Disk> Log<D> {
             }
         }
         false
+    }
+
+    /// Returns whether [`Log::tick_repairs`] has work.
+    #[inline]
+    pub(crate) fn has_repairs(&self) -> bool {
+        !self.repairer.is_idle() || !self.reader.damaged().is_empty()
+    }
+
+    /// Takes the next steps of all repairs. Returns whether entries have become readable.
+    #[cold]
+    fn continue_repairs(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
+        let Log { disk, shards, writer, reader, keeper, repairer, .. } = self;
+        repairer.advance(disk, shards, writer, reader, sink);
+        let room = SpaceView::new(keeper, writer, shards).patch_room();
+        let has_patched = repairer.advance_patches(disk, shards, writer, reader.damaged_mut(), room, sink);
+        if has_patched {
+            keeper.count_soon();
+        }
+        has_patched
     }
 
     /// Evicts all durable entries from memory, so that later reads go to the disk. Entries that [`Log::span`] reported
@@ -389,6 +426,16 @@ impl<D: Disk> Log<D> {
     #[inline]
     pub(crate) fn writer_mut(&mut self) -> &mut BatchWriter {
         &mut self.writer
+    }
+
+    /// Returns the owner of the repairs.
+    pub(crate) fn repairer(&self) -> &Repairer {
+        &self.repairer
+    }
+
+    /// Returns the owner of the repairs, for the changes that concern no other owner.
+    pub(crate) fn repairer_mut(&mut self) -> &mut Repairer {
+        &mut self.repairer
     }
 
     /// Returns the disk.

@@ -56,7 +56,7 @@ impl Shard {
         }
         report_room(self.id, cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
-        report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.has_lost_files());
+        report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.repairer().has_lost_files());
         report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
         report.note(Symptom::PossibleLoss, self.recovery.warns_of_loss(cx.now));
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
@@ -93,5 +93,5 @@ fn report_room<P: Platform>(shard: ShardId, cx: &Context<P>, report: &mut Health
     let is_full = cx.log.room_for(BLOCK_BYTES_MAX) == Err(NoRoom::Full) || cx.is_short_of_room(None);
     report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
     // A missing directory delays a segment just as a full filesystem does.
-    report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.has_lost_files());
+    report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.repairer().has_lost_files());
 }

@@ -136,7 +136,7 @@ impl<D: Disk> Log<D> {
         for (position, (log, shard)) in self.shards.logs.iter_mut().zip(recovered).enumerate() {
             if let Some(vote) = journal.restored_vote(position, log) {
                 log.vote = vote;
-                *shard = self.doubts.recovered_shard(log);
+                *shard = self.repairer.doubts().recovered_shard(log);
             }
             journal.cover(position, log);
         }

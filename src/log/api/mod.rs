@@ -2,4 +2,5 @@
 //! out its decisions.
 
 mod appends;
+mod repairs;
 mod space;

@@ -116,7 +116,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn make_room_for_all(&mut self, shard: ShardId, len_bytes: usize) -> Result<(), NoRoom> {
         let space = self.space();
         let is_full = space.room_for_all(Some(shard), len_bytes) == Err(NoRoom::Full);
-        if is_full && space.is_usage_known() && !self.doubts.has_unlinked() {
+        if is_full && space.is_usage_known() && !self.repairer.doubts().has_unlinked() {
             let bytes = space.bytes_of_all(len_bytes);
             self.keeper.rewrite_for(bytes, &self.writer, &mut self.shards, self.reader.damaged());
         }
@@ -132,10 +132,12 @@ impl<D: Disk> Log<D> {
         sink: &mut impl FnMut(LogEvent),
     ) {
         // A shard that is not linked yet may need any segment.
-        if self.writer.has_failed() || self.doubts.has_unlinked() {
+        if self.writer.has_failed() || self.repairer.doubts().has_unlinked() {
             return;
         }
-        self.drop_unreadable(state_of, sink);
+        if self.repairer.take_overdue() {
+            self.drop_unreadable(state_of, sink);
+        }
         if let Some(needed) = self.keeper.find_needed(self.writer.head(), &self.shards.logs) {
             self.writer.keep_from(needed);
         }
@@ -154,7 +156,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns whether a read, an index or a repair uses this segment.
     fn is_using(&self, segment: u32) -> bool {
-        self.reader.is_reading(segment) || self.writer.indexes().is_writing(segment) || self.repairs.is_using(segment)
+        self.reader.is_reading(segment) || self.writer.indexes().is_writing(segment) || self.repairer.is_using(segment)
     }
 
     /// Lets time pass for rewrites. Call it once per heartbeat, but not before the log knows which of its recovered
@@ -180,7 +182,7 @@ impl<D: Disk> Log<D> {
         state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
         sink: &mut impl FnMut(LogEvent),
     ) -> bool {
-        if self.writer.has_failed() || self.keeper.is_copying() || self.doubts.has_unlinked() {
+        if self.writer.has_failed() || self.keeper.is_copying() || self.repairer.doubts().has_unlinked() {
             return false;
         }
         if !self.space().is_usage_known() {

@@ -106,6 +106,13 @@ impl DamagedReads {
         self.0.len() > count
     }
 
+    /// Adds the entries of all lost extents of a shard, which starts their repair.
+    pub(in crate::log) fn add_all_lost(&mut self, shard: usize, log: &ShardLog) {
+        for extent in log.disk_extents.iter().filter(|extent| extent.is_lost()) {
+            self.add_lost(shard, log, extent);
+        }
+    }
+
     /// Adds the entries of a lost extent that have no patch.
     pub(in crate::log) fn add_lost(&mut self, shard: usize, log: &ShardLog, extent: &DiskExtent) {
         let uncovered = log.patches.uncovered(extent.term, extent.indexes());

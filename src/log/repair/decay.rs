@@ -172,18 +172,3 @@ impl<D: SegmentSource> Scanner<'_, D> {
         Ok(true)
     }
 }
-
-impl<D: crate::io::Disk> crate::log::Log<D> {
-    /// Returns whether a segment's file or the raw device would no longer open.
-    pub(crate) fn has_lost_files(&self) -> bool {
-        self.repairs.has_lost_files
-    }
-}
-
-#[cfg(feature = "node")]
-impl<D: crate::io::Disk> crate::log::Log<D> {
-    /// Notes whether the file of one of them is missing or has the wrong length.
-    pub(crate) fn set_lost_files(&mut self, has_lost_files: bool) {
-        self.repairs.has_lost_files = has_lost_files;
-    }
-}

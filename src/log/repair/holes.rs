@@ -8,29 +8,37 @@
 //!
 //! The hole stays on the disk until its segment is overwritten.
 
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::io::{Disk, DiskWrite, SegmentId};
-use crate::log::Log;
 use crate::log::events::{LogEvent, RepairNote};
-use crate::log::format::batch::BatchHeader;
-use crate::log::format::record;
 use crate::log::open::bridge::split_by_segment;
-use crate::log::repair::decay::{DamagedContent, FoundDamage};
-use crate::log::repair::{REPAIR_WRITE, RepairIo, RepairWrites};
-use crate::log::shards::ShardLog;
-use crate::log::shards::disk_extent::{BatchRange, DiskExtent};
+use crate::log::read::reader::EntryReader;
+use crate::log::repair::in_place::{BatchRepairs, describe_damage};
+use crate::log::repair::window::REPAIR_WRITE;
+use crate::log::shards::Shards;
+use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::write::head::{COPIES_PER_TURN, COPY_BYTES, Priority};
+use crate::log::write::batch_writer::BatchWriter;
+use crate::log::write::head::{COPIES_PER_TURN, COPY_BYTES, Priority, WriteHead};
 use crate::types::Index;
 
 /// Maximum number of holes at which the log works at a time. The scrubber's next pass finds the rest again.
 const OPEN_HOLES_MAX: usize = 1024;
 
+/// The holes of a log, and the batches whose extents are being checked. The log works at the first open hole.
 #[derive(Debug)]
-pub(super) struct LogHole {
+pub(super) struct LogHoles {
+    holes: Vec<LogHole>,
+    /// Number of holes that were made good.
+    written: u64,
+}
+
+#[derive(Debug)]
+struct LogHole {
     /// Positions in one segment.
     places: Range<LogPosition>,
     stage: HoleStage,
@@ -44,19 +52,15 @@ pub(super) struct LogHole {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HoleStage {
+pub(super) enum HoleStage {
     /// Step 1. `is_reported`: the operator has learnt of the damage. `is_batch`: the hole is one batch with a readable
     /// header, which is restored in place if it leaves memory before this step.
     New {
         is_reported: bool,
         is_batch: bool,
     },
-    /// Step 2, from this shard on. The extents up to this position were read, the last with this token.
-    Checking {
-        shard: usize,
-        after: Option<(LogPosition, u64)>,
-        token: u64,
-    },
+    /// Step 2.
+    Checking(CheckCursor),
     /// Step 3, from this shard on.
     Restating(usize),
     /// The votes and bases are in the batches up to this sequence.
@@ -64,251 +68,246 @@ enum HoleStage {
     Done,
 }
 
-const FIRST_CHECK: HoleStage = HoleStage::Checking { shard: 0, after: None, token: 0 };
-
-impl super::Repairs {
-    pub(super) fn hole_places(&self) -> impl Iterator<Item = &Range<LogPosition>> {
-        self.holes.iter().filter(|hole| !hole.is_check).map(|hole| &hole.places)
-    }
+/// The progress of a check, which reads one shard's extents after another's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CheckCursor {
+    shard: usize,
+    /// The position and first index of the shard's last extent that was read.
+    after: Option<(LogPosition, u64)>,
+    /// The token of the last read.
+    token: u64,
 }
+
+const FIRST_CHECK: HoleStage = HoleStage::Checking(CheckCursor { shard: 0, after: None, token: 0 });
 
 impl LogHole {
     fn new(places: Range<LogPosition>, stage: HoleStage) -> LogHole {
         LogHole { places, stage, is_known: false, is_check: false, is_fallback: false }
     }
 
-    /// Creates a hole that a start has bridged.
-    pub(super) fn bridged(places: Range<LogPosition>) -> LogHole {
-        LogHole { is_known: true, ..LogHole::new(places, HoleStage::Done) }
-    }
-
     /// Creates the task of reading the extents in a batch.
-    pub(super) fn check_of(places: Range<LogPosition>) -> LogHole {
+    fn check_of(places: Range<LogPosition>) -> LogHole {
         LogHole { is_known: true, is_check: true, ..LogHole::new(places, FIRST_CHECK) }
     }
 
-    /// Creates the task of copying an extent that replaces lost entries. The disk may have lost that extent, too.
-    pub(super) fn fallback_to(extent: &DiskExtent) -> LogHole {
-        let places = extent.place..extent.place.plus(extent.len_bytes as usize);
-        LogHole { is_fallback: true, ..LogHole::check_of(places) }
-    }
-
-    pub(super) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         self.stage != HoleStage::Done
     }
 
-    /// Returns whether the hole may have taken something that is not made good.
-    pub(super) fn is_damage(&self) -> bool {
-        self.is_open() && (!self.is_known || self.is_fallback)
+    fn contains(&self, place: LogPosition) -> bool {
+        !self.is_check && self.places.contains(&place)
+    }
+}
+
+impl LogHoles {
+    /// Creates the list with the holes that a start has bridged.
+    pub(super) fn new(bridged: &[Range<LogPosition>]) -> LogHoles {
+        let known =
+            bridged.iter().map(|places| LogHole { is_known: true, ..LogHole::new(places.clone(), HoleStage::Done) });
+        LogHoles { holes: known.collect(), written: 0 }
+    }
+
+    pub(super) fn written(&self) -> u64 {
+        self.written
+    }
+
+    pub(super) fn places(&self) -> impl Iterator<Item = &Range<LogPosition>> {
+        self.holes.iter().filter(|hole| !hole.is_check).map(|hole| &hole.places)
     }
 
     pub(super) fn contains(&self, place: LogPosition) -> bool {
-        !self.is_check && self.places.contains(&place)
+        self.holes.iter().any(|hole| hole.contains(place))
     }
 
-    pub(super) fn segment(&self) -> u32 {
-        self.places.start.segment
-    }
-}
-
-impl<D: Disk> Log<D> {
-    /// Repairs damage that the scrubber has found.
-    pub(crate) fn repair_found(&mut self, FoundDamage { places, content }: FoundDamage) {
-        let is_batch = match content {
-            DamagedContent::Batch => !self.repairs.holes.iter().any(|hole| hole.contains(places.start)),
-            DamagedContent::Hole => false,
-            DamagedContent::Unwritten { last } => return self.clear_unwritten(places, last),
-            DamagedContent::Unproven => return self.check_extents(places),
-        };
-        if is_batch && !self.is_recent(&places) {
-            return self.repair(places.start.segment, places.start.offset..places.end.offset);
-        }
-        let first = LogPosition { segment: self.writer.head().first as u32, offset: 0 };
-        for part in split_by_segment(
-            places.start.max(first)..places.end.min(self.writer.head().next),
-            self.writer.head().segment_bytes,
-        ) {
-            self.begin_hole(part, HoleStage::New { is_reported: false, is_batch });
-        }
+    #[inline]
+    pub(super) fn has_open(&self) -> bool {
+        self.holes.iter().any(LogHole::is_open)
     }
 
-    /// Reads the extents at these positions once.
-    pub(super) fn check_extents(&mut self, places: Range<LogPosition>) {
-        for part in split_by_segment(places, self.writer.head().segment_bytes) {
-            let holes = &mut self.repairs.holes;
-            if !holes.iter().any(|hole| hole.is_check && hole.places == part) {
-                holes.push(LogHole::check_of(part));
-            }
-        }
+    /// Returns whether a hole may have taken something that is not made good.
+    pub(super) fn has_damage(&self) -> bool {
+        self.holes.iter().any(|hole| hole.is_open() && (!hole.is_known || hole.is_fallback))
     }
 
-    /// Returns whether the log has entries where this mended batch has other bytes. A lost write has then brought back
-    /// the header of a batch that a start had cut off, and its repair would overwrite the batches that replaced it.
-    pub(super) fn contradicts(&self, header: &BatchHeader, bytes: &[u8]) -> bool {
-        let BatchRange { begin, end } = BatchRange::new(header);
-        let places = begin..end;
-        let is_absent = |log: &ShardLog, extent: &DiskExtent| {
-            let found = record::decode_header(&bytes[(extent.place.offset - begin.offset) as usize..]);
-            !found.is_ok_and(|(record, _)| (record.shard, record.term) == (log.shard.0, extent.term))
-        };
-        header.incarnation < self.writer.head().incarnation
-            && self.shards.logs.iter().any(|log| {
-                extents_in(log, &places)
-                    .chain(log.unlinked_extents())
-                    .any(|extent| places.contains(&extent.place) && is_absent(log, extent))
-            })
+    /// Forgets the holes before this segment.
+    pub(super) fn forget_before(&mut self, first: u64) {
+        self.holes.retain(|hole| u64::from(hole.places.start.segment) >= first);
     }
 
-    /// Starts to make a hole good. `is_reported`: the operator has learnt of it.
-    pub(super) fn add_hole(&mut self, places: Range<LogPosition>, is_reported: bool) {
-        self.begin_hole(places, HoleStage::New { is_reported, is_batch: false });
-    }
-
-    fn begin_hole(&mut self, places: Range<LogPosition>, stage: HoleStage) {
-        let is_recent = self.is_recent(&places);
-        let holes = &mut self.repairs.holes;
-        if places.is_empty() || holes.iter().filter(|hole| hole.is_open()).count() >= OPEN_HOLES_MAX {
+    /// Starts to make a hole in one segment good. `stage` is its first step.
+    pub(super) fn add(&mut self, places: Range<LogPosition>, stage: HoleStage, writer: &BatchWriter) {
+        if places.is_empty() || self.holes.iter().filter(|hole| hole.is_open()).count() >= OPEN_HOLES_MAX {
             return;
         }
-        match holes.iter_mut().rfind(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
+        let is_recent = writer.has_recent(&places);
+        match self.holes.iter_mut().rfind(|hole| hole.contains(places.start) && places.end <= hole.places.end) {
             Some(LogHole { stage: HoleStage::New { .. }, .. }) => {}
             // The check reads no entry that is in memory.
             Some(known) if !is_recent && known.is_open() => {}
-            Some(known) if !is_recent => (known.stage, known.is_known) = (FIRST_CHECK, true),
-            _ => holes.push(LogHole::new(places, stage)),
+            Some(known) if !is_recent => {
+                known.stage = FIRST_CHECK;
+                known.is_known = true;
+            }
+            _ => self.holes.push(LogHole::new(places, stage)),
         }
     }
 
-    /// Returns whether a durable batch at these positions is still in memory.
-    fn is_recent(&self, places: &Range<LogPosition>) -> bool {
-        self.writer.recent().overlapping(places.clone(), self.writer.head().durable).next().is_some()
+    /// Reads the extents at these positions of one segment once.
+    pub(super) fn add_check(&mut self, places: Range<LogPosition>) {
+        self.holes.push(LogHole::check_of(places));
     }
 
-    /// Takes the next step at the first open hole.
-    pub(super) fn continue_holes(&mut self, sink: &mut impl FnMut(LogEvent)) {
-        let Some(at) = self.repairs.holes.iter().position(LogHole::is_open) else { return };
-        let LogHole { ref places, stage, is_known, is_fallback, .. } = self.repairs.holes[at];
-        let places = places.clone();
-        if u64::from(places.start.segment) < self.writer.head().first {
-            self.repairs.holes.remove(at);
-            return;
+    /// Reads the extents at these positions once, unless that is under way.
+    pub(super) fn check_extents(&mut self, places: Range<LogPosition>, segment_bytes: u64) {
+        for part in split_by_segment(places, segment_bytes) {
+            if !self.holes.iter().any(|hole| hole.is_check && hole.places == part) {
+                self.add_check(part);
+            }
         }
-        self.repairs.holes[at].stage = match stage {
-            stage @ HoleStage::New { .. } if !matches!(self.repairs.io, RepairIo::Idle) => stage,
-            HoleStage::New { is_batch: true, .. } if !self.is_recent(&places) => {
-                self.repairs.holes.remove(at);
-                return self.repair(places.start.segment, places.start.offset..places.end.offset);
-            }
-            HoleStage::New { is_reported, .. } => {
-                if !is_reported {
-                    let what = format!("{}: {} bytes are lost", self.describe_damage(places.start), len_of(&places));
-                    sink(LogEvent::Repair(RepairNote::Found(what)));
-                }
-                if self.write_from_memory(&places) {
-                    self.repairs.holes.remove(at);
-                    return;
-                }
-                FIRST_CHECK
-            }
-            stage @ HoleStage::Checking { token, .. } if self.reader.oldest().is_some_and(|it| it <= token) => stage,
-            HoleStage::Checking { shard, after, token } => {
-                match self.check_next(&places, is_fallback || !is_known, (shard, after), token) {
-                    HoleStage::Done if !is_known => HoleStage::Restating(0),
-                    stage => stage,
-                }
-            }
-            HoleStage::Restating(shard) => self.restate(places.start.segment, shard),
-            stage @ HoleStage::Writing(sequence) if self.writer.head().durable < sequence => stage,
-            HoleStage::Writing(_) | HoleStage::Done => {
-                let location = self.disk.location_of(SegmentId(places.start.segment.into()));
-                let what = format!("{location} at byte {}: the votes and bases", places.start.offset);
-                self.repairs.written += 1;
-                sink(LogEvent::Repair(RepairNote::Repaired(what)));
-                HoleStage::Done
-            }
+    }
+
+    /// Copies an extent that replaces lost entries. The disk may have lost that extent, too.
+    pub(super) fn add_fallback(&mut self, extent: &DiskExtent) {
+        let places = extent.place..extent.place.plus(extent.len_bytes as usize);
+        self.holes.push(LogHole { is_fallback: true, ..LogHole::check_of(places) });
+    }
+
+    /// Returns the number and the stage of the first open hole, if that hole can take a step now.
+    pub(super) fn due_step(
+        &mut self,
+        head: &WriteHead,
+        is_disk_free: bool,
+        oldest_read: Option<u64>,
+    ) -> Option<(usize, HoleStage)> {
+        let at = self.holes.iter().position(LogHole::is_open)?;
+        if u64::from(self.holes[at].places.start.segment) < head.first {
+            self.holes.remove(at);
+            return None;
+        }
+        let stage = self.holes[at].stage;
+        let is_due = match stage {
+            HoleStage::New { .. } => is_disk_free,
+            HoleStage::Checking(cursor) => oldest_read.is_none_or(|oldest| oldest > cursor.token),
+            HoleStage::Writing(sequence) => head.durable >= sequence,
+            HoleStage::Restating(_) | HoleStage::Done => true,
         };
-        self.repairs.holes.retain(|hole| hole.is_open() || !hole.is_check);
+        is_due.then_some((at, stage))
     }
 
-    /// Starts to write the batches in a hole again that are still in memory. Returns whether that closes the hole.
-    fn write_from_memory(&mut self, places: &Range<LogPosition>) -> bool {
-        let segment = SegmentId(places.start.segment.into());
-        let batches = self.writer.recent().overlapping(places.clone(), self.writer.head().durable);
-        let queued: Vec<DiskWrite> = batches
-            .map(|(at, bytes)| DiskWrite {
+    /// Step 1: queues the writes of the hole's batches that are still in memory.
+    pub(super) fn begin(
+        &mut self,
+        at: usize,
+        batches: &mut BatchRepairs,
+        disk: &impl Disk,
+        writer: &BatchWriter,
+        sink: &mut impl FnMut(LogEvent),
+    ) {
+        let LogHole { places: Range { start, end }, stage: HoleStage::New { is_reported, is_batch }, .. } =
+            self.holes[at]
+        else {
+            unreachable!("a hole begins once");
+        };
+        if is_batch && !writer.has_recent(&(start..end)) {
+            self.holes.remove(at);
+            return batches.add_batch(start.segment, start.offset..end.offset);
+        }
+        if !is_reported {
+            let what = format!("{}: {} bytes are lost", describe_damage(disk, start), end.offset - start.offset);
+            sink(LogEvent::Repair(RepairNote::Found(what)));
+        }
+        let segment = SegmentId(start.segment.into());
+        let mut queued = VecDeque::new();
+        for (place, bytes) in writer.recent().overlapping(start..end, writer.head().durable) {
+            queued.push_back(DiskWrite {
                 sequence: REPAIR_WRITE,
                 segment,
-                offset: at.offset.into(),
+                offset: place.offset.into(),
                 bytes: bytes.clone(),
-            })
-            .collect();
-        if !queued.is_empty() {
-            self.repairs.io = RepairIo::Writing(RepairWrites::from_memory(places.start, queued.into()));
+            });
         }
-        self.writer.recent().oldest_place().is_some_and(|oldest| oldest <= places.start)
+        if !queued.is_empty() {
+            batches.write_from_memory(start, queued);
+        }
+        if writer.recent().oldest_place().is_some_and(|oldest| oldest <= start) {
+            self.holes.remove(at);
+        } else {
+            self.holes[at].stage = FIRST_CHECK;
+        }
     }
 
-    /// Starts to read the next extent that reaches into the hole. With `copies`, the whole entries in the hole
-    /// become patches. Returns the next stage.
-    fn check_next(
+    /// Step 2: starts to read the next extent that reaches into the hole.
+    pub(super) fn check(
         &mut self,
-        places: &Range<LogPosition>,
-        copies: bool,
-        (mut shard, mut after): (usize, Option<(LogPosition, u64)>),
-        token: u64,
-    ) -> HoleStage {
-        self.copy_left_over();
-        while let Some(log) = self.shards.logs.get(shard) {
+        at: usize,
+        mut cursor: CheckCursor,
+        disk: &mut impl Disk,
+        writer: &BatchWriter,
+        reader: &mut EntryReader,
+        shards: &Shards,
+    ) {
+        let hole = &mut self.holes[at];
+        // The whole entries in these positions become patches.
+        let copied = (hole.is_fallback || !hole.is_known).then(|| hole.places.clone());
+        while let Some(log) = shards.logs.get(cursor.shard) {
             // An unlinked shard has no extents yet.
-            if log.is_unlinked() && copies {
-                return HoleStage::Checking { shard, after, token };
+            if log.is_unlinked() && copied.is_some() {
+                break;
             }
-            let unread = extents_in(log, places).filter(|extent| Some((extent.place, extent.first)) > after);
+            let unread =
+                log.extents_at(&hole.places).filter(|extent| Some((extent.place, extent.first)) > cursor.after);
             let Some(extent) = unread.min_by_key(|extent| (extent.place, extent.first)) else {
-                (shard, after) = (shard + 1, None);
+                cursor = CheckCursor { shard: cursor.shard + 1, after: None, ..cursor };
                 continue;
             };
-            let hole = copies.then(|| places.clone());
-            if !self.writer.has_spare_chunk()
-                || !self.reader.check(&mut self.disk, self.writer.pool(), shard, extent, hole)
-            {
-                return HoleStage::Checking { shard, after, token };
+            if writer.has_spare_chunk() && reader.check(disk, writer.pool(), cursor.shard, extent, copied) {
+                cursor =
+                    CheckCursor { after: Some((extent.place, extent.first)), token: reader.last_token(), ..cursor };
             }
-            let after = Some((extent.place, extent.first));
-            return HoleStage::Checking { shard, after, token: self.reader.last_token() };
+            break;
         }
-        HoleStage::Done
-    }
-
-    /// Appends the votes of some shards from `first` on, and their bases if the segment has them. Returns the next
-    /// stage.
-    fn restate(&mut self, segment: u32, first: usize) -> HoleStage {
-        let end = self.shards.logs.len().min(first + COPIES_PER_TURN);
-        for position in first..end {
-            let log = &self.shards.logs[position];
-            let state = log.base_state().to_vec();
-            if log.is_unlinked() || self.writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err() {
-                return HoleStage::Restating(position);
-            }
-            if log.before.index > Index::ZERO && log.base_segment <= segment {
-                self.writer.append_base(&mut self.disk, &mut self.shards, position, &state, Priority::Copy);
-            }
-            self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::Copy);
-        }
-        if end < self.shards.logs.len() {
-            HoleStage::Restating(end)
+        if cursor.shard < shards.logs.len() {
+            hole.stage = HoleStage::Checking(cursor);
+        } else if hole.is_check {
+            self.holes.remove(at);
         } else {
-            HoleStage::Writing(self.writer.indexes().newest_state)
+            hole.stage = if hole.is_known { HoleStage::Done } else { HoleStage::Restating(0) };
         }
     }
-}
 
-/// Returns the shard's disk extents and patches whose regions overlap these positions.
-fn extents_in<'a>(log: &'a ShardLog, places: &'a Range<LogPosition>) -> impl Iterator<Item = &'a DiskExtent> {
-    let all = log.extents_in(places.start.segment).chain(&log.patches.extents).filter(|extent| !extent.is_lost());
-    all.filter(|extent| extent.place < places.end && extent.place.plus(extent.len_bytes as usize) > places.start)
-}
+    /// Step 3: appends the votes of some shards from `first` on, and their bases if the hole's segment has them.
+    pub(super) fn restate(
+        &mut self,
+        at: usize,
+        first: usize,
+        writer: &mut BatchWriter,
+        disk: &mut impl Disk,
+        shards: &mut Shards,
+    ) {
+        let hole = &mut self.holes[at];
+        for position in first..shards.logs.len() {
+            let log = &shards.logs[position];
+            let state = log.base_state().to_vec();
+            let has_room = writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_ok();
+            if position == first + COPIES_PER_TURN || log.is_unlinked() || !has_room {
+                hole.stage = HoleStage::Restating(position);
+                return;
+            }
+            if log.before.index > Index::ZERO && log.base_segment <= hole.places.start.segment {
+                writer.append_base(disk, shards, position, &state, Priority::Copy);
+            }
+            writer.append_vote_again(disk, shards, position, Priority::Copy);
+        }
+        hole.stage = HoleStage::Writing(writer.indexes().newest_state);
+    }
 
-fn len_of(places: &Range<LogPosition>) -> u32 {
-    places.end.offset - places.start.offset
+    /// Reports a hole whose votes and bases are durable again.
+    pub(super) fn finish(&mut self, at: usize, disk: &impl Disk, sink: &mut impl FnMut(LogEvent)) {
+        let hole = &mut self.holes[at];
+        let location = disk.location_of(SegmentId(hole.places.start.segment.into()));
+        let what = format!("{location} at byte {}: the votes and bases", hole.places.start.offset);
+        hole.stage = HoleStage::Done;
+        self.written += 1;
+        sink(LogEvent::Repair(RepairNote::Repaired(what)));
+    }
 }

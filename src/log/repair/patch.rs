@@ -11,26 +11,22 @@ use core::ops::Range;
 
 use crate::io::Disk;
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::Log;
 use crate::log::events::{LogEvent, RepairNote};
 use crate::log::format::members::NamedMembers;
 use crate::log::format::record::{self, RecordHeader, RecordKind, RecordRef};
-use crate::log::read::damaged::DamagedRead;
-use crate::log::repair::OVERDUE_TICKS;
-use crate::log::repair::holes::LogHole;
-use crate::log::shards::ShardLog;
+use crate::log::read::damaged::{DamagedRead, DamagedReads};
+use crate::log::repair::in_place::{BatchRepairs, OVERDUE_TICKS};
 use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::{ShardLog, Shards};
 use crate::log::space::room::PatchRoom;
+use crate::log::write::batch_writer::BatchWriter;
 use crate::log::write::copies::StagedCopies;
-use crate::log::write::head::{COPY_BYTES, Priority};
+use crate::log::write::head::Priority;
 use crate::types::{EntryId, Index, KeepRule, NodeId, ShardId, Term};
 
 /// Maximum number of requests without an answer: for one range of entries, and for all.
 const RANGE_REQUESTS_MAX: usize = 8;
 const REQUESTS_MAX: usize = 32;
-
-/// Ticks without progress after which the operator learns that no peer sends a copy.
-const WARNING_TICKS: u32 = 10;
 
 /// The copies that a log has requested or is writing.
 #[derive(Debug, Default)]
@@ -46,6 +42,8 @@ pub(super) struct PatchProgress {
     sender: Option<NodeId>,
     /// Whether overdue entries wait to be dropped.
     has_overdue: bool,
+    /// Number of ranges that were reported as repaired.
+    reported: u64,
 }
 
 #[derive(Debug)]
@@ -56,6 +54,17 @@ struct ReceivedCopy {
 }
 
 impl PatchProgress {
+    pub(super) fn written(&self) -> u64 {
+        self.reported
+    }
+
+    /// Returns whether overdue entries have waited to be dropped since the last call.
+    #[inline]
+    pub(super) fn take_overdue(&mut self) -> bool {
+        core::mem::take(&mut self.has_overdue)
+    }
+
+    #[inline]
     pub(super) fn is_idle(&self) -> bool {
         self.received.is_empty() && self.written.is_empty() && self.unreported.is_empty()
     }
@@ -83,27 +92,32 @@ impl PatchRoom {
     }
 }
 
-impl<D: Disk> Log<D> {
+impl PatchProgress {
     /// Returns an unreadable entry to request from the peers now.
-    pub(super) fn next_lost_entry(&mut self) -> Option<(ShardId, EntryId)> {
-        let (write_bytes, room) = (self.writer.head().copies_write_bytes(), self.space().patch_room());
-        let repairs = &mut self.repairs;
-        let received_bytes: usize = repairs.patching.received.iter().map(|copy| copy.bytes.len()).sum();
-        if repairs.patching.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || repairs.is_mending() {
+    pub(super) fn next_wanted(
+        &mut self,
+        batches: &BatchRepairs,
+        shards: &Shards,
+        damaged: &mut DamagedReads,
+        room: PatchRoom,
+        write_bytes: usize,
+    ) -> Option<(ShardId, EntryId)> {
+        let received_bytes: usize = self.received.iter().map(|copy| copy.bytes.len()).sum();
+        if self.requested.len() >= REQUESTS_MAX || received_bytes >= write_bytes || batches.is_mending() {
             return None;
         }
-        for read in self.reader.damaged_mut().all_mut() {
-            let log = &self.shards.logs[read.shard];
+        for read in damaged.all_mut() {
+            let log = &shards.logs[read.shard];
             let held = room.allowed(log, read.held(log), read.is_awaited());
             let is_own = |(shard, id): &&(usize, EntryId)| *shard == read.shard && held.contains(&id.index.0);
-            if repairs.patching.requested.iter().filter(is_own).count() >= RANGE_REQUESTS_MAX
-                || read.header.is_some_and(|header| repairs.wants_payload(&header))
+            if self.requested.iter().filter(is_own).count() >= RANGE_REQUESTS_MAX
+                || read.header.is_some_and(|header| batches.wants_payload(&header))
             {
                 continue;
             }
             while let Some(id) = read.next_request(&held) {
-                if !repairs.patching.has(read.shard, id) {
-                    repairs.patching.requested.push((read.shard, id));
+                if !self.has(read.shard, id) {
+                    self.requested.push((read.shard, id));
                     return Some((log.shard, id));
                 }
             }
@@ -112,29 +126,34 @@ impl<D: Disk> Log<D> {
     }
 
     /// Keeps a peer's copy for the next patch, if the entry is unreadable.
-    pub(super) fn receive_copy(&mut self, from: NodeId, copy: &RecordRef<'_>, bytes: &[u8]) {
-        let header = copy.header;
-        let Some(shard) = self.shards.find(ShardId(header.shard)) else { return };
-        self.repairs.patching.requested.retain(|request| *request != (shard, header.id()));
-        let log = &self.shards.logs[shard];
-        let Some(lost) = self.reader.damaged().get(log, shard, header.id().index) else { return };
+    pub(super) fn offer_copy(
+        &mut self,
+        from: NodeId,
+        header: RecordHeader,
+        bytes: &[u8],
+        batches: &BatchRepairs,
+        shards: &Shards,
+        damaged: &DamagedReads,
+    ) {
+        let Some(shard) = shards.find(ShardId(header.shard)) else { return };
+        self.requested.retain(|request| *request != (shard, header.id()));
+        let log = &shards.logs[shard];
+        let Some(lost) = damaged.get(log, shard, header.id().index) else { return };
         let is_equal = log.holds(header.id()) && lost.header.is_none_or(|own| own == header);
         // Every peer is asked, so a second copy can arrive while the first copy is written in place.
-        let is_in_place = self.repairs.wants_payload(&header) || self.repairs.is_restoring(lost.place);
-        if is_equal && !is_in_place && !self.repairs.patching.has(shard, header.id()) {
-            self.repairs.patching.received.push(ReceivedCopy { shard, header, bytes: bytes.to_vec() });
-            self.repairs.patching.sender = Some(from);
+        let is_in_place = batches.wants_payload(&header) || batches.is_restoring(lost.place);
+        if is_equal && !is_in_place && !self.has(shard, header.id()) {
+            self.received.push(ReceivedCopy { shard, header, bytes: bytes.to_vec() });
+            self.sender = Some(from);
         }
     }
 
     /// Keeps the entries that are left in a hole for the next patch.
-    pub(super) fn copy_left_over(&mut self) {
-        let records = self.reader.take_left_over();
-        let mut rest = &records[..];
+    pub(super) fn keep_left_over(&mut self, mut rest: &[u8], shards: &Shards) {
         while let Ok((RecordRef { header, .. }, span_bytes)) = record::decode(rest) {
-            let shard = self.shards.position_of(ShardId(header.shard));
-            if !self.repairs.patching.has(shard, header.id()) {
-                self.repairs.patching.received.push(ReceivedCopy { shard, header, bytes: rest[..span_bytes].to_vec() });
+            let shard = shards.position_of(ShardId(header.shard));
+            if !self.has(shard, header.id()) {
+                self.received.push(ReceivedCopy { shard, header, bytes: rest[..span_bytes].to_vec() });
             }
             rest = &rest[span_bytes..];
         }
@@ -142,180 +161,124 @@ impl<D: Disk> Log<D> {
 
     /// Reads from the patches that have become durable, and appends the next ones. Returns whether entries have become
     /// readable.
-    pub(super) fn continue_patches(&mut self, sink: &mut impl FnMut(LogEvent)) -> bool {
-        let patching = &mut self.repairs.patching;
-        let has_news = !patching.written.is_empty() && self.writer.head().durable >= patching.written_in;
+    pub(super) fn advance(
+        &mut self,
+        writer: &mut BatchWriter,
+        disk: &mut impl Disk,
+        shards: &mut Shards,
+        damaged: &mut DamagedReads,
+        room: PatchRoom,
+        sink: &mut impl FnMut(LogEvent),
+    ) -> bool {
+        let has_news = !self.written.is_empty() && writer.head().durable >= self.written_in;
         if has_news {
-            for (shard, patch) in core::mem::take(&mut patching.written) {
-                self.adopt_patch(shard, patch);
-                self.repairs.patching.unreported.push((shard, patch));
+            for (shard, patch) in &self.written {
+                damaged.remove(*shard, patch);
+                shards.logs[*shard].add_patch(*patch);
             }
+            self.unreported.append(&mut self.written);
         }
-        if self.repairs.patching.written.is_empty() && !self.repairs.patching.received.is_empty() {
-            self.append_patches();
+        if self.written.is_empty() && !self.received.is_empty() {
+            self.append_patches(writer, disk, shards, damaged, room);
         }
-        if has_news && self.reader.damaged().is_empty() {
-            self.report_patches(sink);
+        if has_news && damaged.is_empty() {
+            self.report(shards, sink);
         }
         has_news
     }
 
-    fn adopt_patch(&mut self, shard: usize, patch: DiskExtent) {
-        self.reader.damaged_mut().remove(shard, &patch);
-        self.shards.logs[shard].add_patch(patch);
-        self.keeper.count_soon();
+    /// Repeats the requests without an answer. Returns the entries that no peer has sent in time.
+    pub(super) fn tick(
+        &mut self,
+        shards: &Shards,
+        damaged: &mut DamagedReads,
+        has_peers: bool,
+        sink: &mut impl FnMut(LogEvent),
+    ) -> Vec<DamagedRead> {
+        assert!(self.requested.len() <= REQUESTS_MAX, "the requests without an answer are limited");
+        self.requested.clear();
+        self.report(shards, sink);
+        // Ranges that no peer has must not keep the others from being requested.
+        damaged.rotate(REQUESTS_MAX / RANGE_REQUESTS_MAX);
+        let overdue = damaged.all().iter().filter(|read| read.ticks >= OVERDUE_TICKS - 1 || !has_peers);
+        let overdue: Vec<DamagedRead> = overdue.cloned().collect();
+        self.has_overdue = !overdue.is_empty();
+        overdue
     }
 
     /// Appends one write of the received copies, if it fits.
-    fn append_patches(&mut self) {
-        let mut received = core::mem::take(&mut self.repairs.patching.received);
-        let room = self.space().patch_room();
+    fn append_patches(
+        &mut self,
+        writer: &mut BatchWriter,
+        disk: &mut impl Disk,
+        shards: &mut Shards,
+        damaged: &DamagedReads,
+        room: PatchRoom,
+    ) {
+        let mut received = core::mem::take(&mut self.received);
         received.retain(|ReceivedCopy { shard, header, .. }| {
-            let log = &self.shards.logs[*shard];
-            let is_awaited =
-                self.reader.damaged().get(log, *shard, Index(header.index)).is_some_and(DamagedRead::is_awaited);
+            let log = &shards.logs[*shard];
+            let is_awaited = damaged.get(log, *shard, Index(header.index)).is_some_and(DamagedRead::is_awaited);
             log.holds(header.id()) && !room.allowed(log, header.index..header.index + 1, is_awaited).is_empty()
         });
         received.sort_unstable_by_key(|copy| (copy.shard, copy.header.index));
         let mut staged = StagedCopies::default();
         let mut count = 0;
         for ReceivedCopy { shard, header, bytes } in &received {
-            if count > 0
-                && staged.len_bytes() + RECORD_HEADER_BYTES + bytes.len() > self.writer.head().copies_write_bytes()
+            if count > 0 && staged.len_bytes() + RECORD_HEADER_BYTES + bytes.len() > writer.head().copies_write_bytes()
             {
                 break;
             }
             staged.add(*shard, Index(header.index), 1, &[bytes]);
             count += 1;
         }
-        if count > 0 && self.writer.find_placement(staged.len_bytes(), Priority::Rewrite).is_ok() {
-            self.repairs.patching.written = self.writer.append_copies(&mut self.disk, &self.shards, &staged);
-            self.repairs.patching.written_in = self.writer.head().sequence + 1;
+        if count > 0 && writer.find_placement(staged.len_bytes(), Priority::Rewrite).is_ok() {
+            self.written = writer.append_copies(disk, shards, &staged);
+            self.written_in = writer.head().sequence + 1;
             for copy in received.drain(..count).filter(|copy| copy.header.kind() == Some(RecordKind::Members)) {
                 let members = bytemuck::pod_read_unaligned(&copy.bytes[RECORD_HEADER_BYTES..]);
-                self.shards.logs[copy.shard].members.insert(NamedMembers { index: copy.header.index, members });
+                shards.logs[copy.shard].members.insert(NamedMembers { index: copy.header.index, members });
             }
         }
-        self.repairs.patching.received = received;
+        self.received = received;
     }
 
     /// Reports the patches since the last report, joined to ranges.
-    fn report_patches(&mut self, sink: &mut impl FnMut(LogEvent)) {
-        let patching = &mut self.repairs.patching;
-        let source = patching.sender.map_or_else(|| "the rest of their batch".into(), |node| format!("node {node}"));
-        let mut patches = core::mem::take(&mut patching.unreported);
+    fn report(&mut self, shards: &Shards, sink: &mut impl FnMut(LogEvent)) {
+        let source = self.sender.map_or_else(|| "the rest of their batch".into(), |node| format!("node {node}"));
+        let mut patches = core::mem::take(&mut self.unreported);
         patches.sort_unstable_by_key(|(shard, patch)| (*shard, patch.first));
         for range in patches.chunk_by(|earlier, later| (earlier.0, earlier.1.end()) == (later.0, later.1.first)) {
-            let (shard, first) = (self.shards.logs[range[0].0].shard, range[0].1.first);
+            let (shard, first) = (shards.logs[range[0].0].shard, range[0].1.first);
             let entries = describe_entries(shard, first, range[range.len() - 1].1.end());
-            self.repairs.written += 1;
+            self.reported += 1;
             sink(LogEvent::Repair(RepairNote::Repaired(format!("{entries}, from {source}"))));
         }
     }
+}
 
-    /// Repeats the requests without an answer, and gives up waiting for the overdue entries.
-    pub(super) fn tick_patches(&mut self, sink: &mut impl FnMut(LogEvent)) {
-        let has_peers = self.repairs.has_peers;
-        self.repairs.patching.requested.clear();
-        self.report_patches(sink);
-        // Ranges that no peer has must not keep the others from being requested.
-        self.reader.damaged_mut().rotate(REQUESTS_MAX / RANGE_REQUESTS_MAX);
-        let is_overdue = |read: &&DamagedRead| read.ticks >= OVERDUE_TICKS - 1 || !has_peers;
-        let overdue: Vec<DamagedRead> = self.reader.damaged().all().iter().filter(is_overdue).cloned().collect();
-        self.repairs.patching.has_overdue = !overdue.is_empty();
-        for read in overdue {
-            let found = self.shards.logs[read.shard].patches.take_loose(read.term, &read.indexes);
-            for patch in &found {
-                self.adopt_patch(read.shard, *patch);
-                self.repairs.holes.push(LogHole::fallback_to(patch));
-                sink(LogEvent::Fetched);
-            }
-            if found.is_empty() && self.return_to_extent(&read) {
-                sink(LogEvent::Fetched);
-            } else if found.is_empty() && read.ticks == WARNING_TICKS && (has_peers || read.header.is_none()) {
-                let entries =
-                    describe_entries(self.shards.logs[read.shard].shard, read.indexes.start, read.indexes.end);
-                let damage = self.describe_damage(read.place);
-                let what = match self.space().patch_room() {
-                    PatchRoom::All => format!("{damage}, and no other node has sent {entries}"),
-                    PatchRoom::Urgent { .. } => format!("{damage}, and the log is too full for a copy of {entries}"),
-                };
-                sink(LogEvent::Repair(RepairNote::Waiting(what)));
-            }
-        }
+impl DamagedRead {
+    /// Returns the first place of these entries, if the log reads them from a patch instead.
+    pub(super) fn patched_part(&self, log: &ShardLog) -> Option<DiskExtent> {
+        let held = self.held(log);
+        let id = EntryId { term: Term(self.term), index: Index(held.clone().next()?) };
+        log.patches.find(id)?;
+        log.on_disk_from(id.index)[0].part(self.term, &held).filter(|part| !part.is_lost())
     }
 
-    /// Gives up a damaged patch, so that the log tries the first place of its entries again. Returns whether it did.
-    fn return_to_extent(&mut self, read: &DamagedRead) -> bool {
-        let log = &mut self.shards.logs[read.shard];
-        let held = read.held(log);
-        let id = EntryId { term: Term(read.term), index: Index(held.start) };
-        if held.is_empty() || log.patches.find(id).is_none() {
-            return false;
-        }
-        let Some(part) = log.on_disk_from(id.index)[0].part(read.term, &held).filter(|part| !part.is_lost()) else {
-            return false;
+    /// Returns the last of these entries that nobody needs. With [`KeepRule::Oldest`] the entries before them may still
+    /// have readers, so only released entries count.
+    pub(in crate::log) fn last_unneeded(&self, log: &ShardLog) -> Option<EntryId> {
+        let unneeded = match log.rule() {
+            KeepRule::Released | KeepRule::Checkpointed => log.retention.droppable(),
+            KeepRule::Oldest => log.retention.droppable().min(log.released()),
         };
-        log.patches.remove(&part);
-        self.reader.damaged_mut().remove(read.shard, &part);
-        self.repairs.holes.push(LogHole::fallback_to(&part));
-        true
-    }
-
-    /// Lets each shard begin after its overdue entries that nobody needs. They would hold up a follower that catches
-    /// up. With [`KeepRule::Oldest`] the entries before them may still have readers, so they stay.
-    #[inline]
-    pub(in crate::log) fn drop_unreadable(
-        &mut self,
-        state_of: &mut impl FnMut(ShardId, Index, &mut Vec<u8>),
-        sink: &mut impl FnMut(LogEvent),
-    ) {
-        if !core::mem::take(&mut self.repairs.patching.has_overdue) {
-            return;
-        }
-        for at in 0..self.reader.damaged().all().len() {
-            let read = &self.reader.damaged().all()[at];
-            let (position, log) = (read.shard, &self.shards.logs[read.shard]);
-            let unneeded = match log.retention.rule() {
-                KeepRule::Released | KeepRule::Checkpointed => log.retention.droppable(),
-                KeepRule::Oldest => log.retention.droppable().min(log.retention.released),
-            };
-            let Some(through) = read.held(log).take_while(|index| *index <= unneeded.0).last() else { continue };
-            let mut state = Vec::new();
-            state_of(log.shard, log.last_droppable(), &mut state);
-            if read.ticks < OVERDUE_TICKS
-                || self.writer.find_placement(COPY_BYTES + state.len(), Priority::Rewrite).is_err()
-            {
-                continue;
-            }
-            let before = EntryId { term: Term(read.term), index: Index(through) };
-            sink(LogEvent::Dropped(log.shard, before));
-            self.begin_after(position, before, &state, Priority::Rewrite);
-        }
-    }
-
-    /// Drops the shard's entries up to a peer's base, which the caller has checked. The log must have that entry
-    /// committed and durable, and room for the base.
-    pub(crate) fn adopt_base(&mut self, shard: ShardId, before: EntryId, base: &[u8]) {
-        let content = self.writer.check_base(base, shard, before).expect("the caller has checked the base");
-        let position = self.shards.position_of(shard);
-        if self.shards.logs[position].on_disk_from(before.index).is_empty() {
-            self.writer.evict_durable(&mut self.shards);
-        }
-        let log = &mut self.shards.logs[position];
-        log.committed = log.committed.max(before.index);
-        self.begin_after(position, before, content.state, Priority::Copy);
-    }
-
-    /// Drops the shard's entries up to `before`, all of which are only on the disk, and appends its base.
-    fn begin_after(&mut self, position: usize, before: EntryId, state: &[u8], priority: Priority) {
-        self.writer.begin_after(&mut self.disk, &mut self.shards, position, before, state, priority);
-        self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
-        self.keeper.search_again();
+        let through = self.held(log).take_while(|index| *index <= unneeded.0).last()?;
+        Some(EntryId { term: Term(self.term), index: Index(through) })
     }
 }
 
-fn describe_entries(shard: ShardId, first: u64, end: u64) -> String {
+pub(super) fn describe_entries(shard: ShardId, first: u64, end: u64) -> String {
     if end - first == 1 {
         format!("entry {first} of shard {shard}")
     } else {

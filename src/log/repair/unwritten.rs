@@ -3,17 +3,16 @@
 //! Such sectors hold nothing. A start cannot know that, and would have to ask all other voters what it has lost. A
 //! write makes a device replace the sectors.
 
-use alloc::collections::VecDeque;
-use alloc::format;
 use core::ops::Range;
 
 use crate::io::unreadable::{SECTOR_BYTES, is_unreadable};
-use crate::io::{Disk, DiskError, DiskWrite, SegmentId, SegmentSource};
+use crate::io::{DiskError, DiskWrite, SegmentId, SegmentSource};
 use crate::limits::BATCH_BYTES_MAX;
-use crate::log::Log;
 use crate::log::open::scan::{ScanPosition, Scanner};
-use crate::log::repair::{REPAIR_WRITE, RepairIo, RepairWrites};
+use crate::log::read::reader::EntryReader;
+use crate::log::repair::window::REPAIR_WRITE;
 use crate::log::shards::memory_extent::LogPosition;
+use crate::log::write::batch_writer::BatchWriter;
 
 impl<D: SegmentSource> Scanner<'_, D> {
     /// Returns the refused sectors at the first position at which the next batch may begin, if there are any.
@@ -39,30 +38,26 @@ impl<D: SegmentSource> Scanner<'_, D> {
     }
 }
 
-impl<D: Disk> Log<D> {
-    /// Writes zeros over these positions if the batch `last` is still the last batch. Otherwise, and during another
-    /// repair, the scrubber's next pass decides.
-    pub(super) fn clear_unwritten(&mut self, places: Range<LogPosition>, last: u64) {
-        let block = self.writer.head().block as u32;
-        let offsets = places.start.offset.next_multiple_of(block)..places.end.offset.next_multiple_of(block);
-        let is_idle =
-            self.writer.head().sequence == last && self.is_flushed() && matches!(self.repairs.io, RepairIo::Idle);
-        let segment = SegmentId(places.start.segment.into());
-        if !is_idle || offsets.is_empty() || segment.0 >= self.writer.head().end {
-            return;
-        }
-        let Some(mut chunk) = self.reader.acquire(self.writer.pool()) else { return };
-        chunk.spare_mut(0..offsets.len()).fill(0);
-        let bytes = chunk.freeze(offsets.len());
-        if self.disk.write(DiskWrite { sequence: REPAIR_WRITE, segment, offset: offsets.start.into(), bytes }).is_ok() {
-            self.writer.set_clearing(true);
-            self.repairs.io = RepairIo::Writing(RepairWrites {
-                place: places.start,
-                whole: places.start..places.start,
-                queued: VecDeque::new(),
-                is_in_flight: true,
-                restored: alloc::vec![format!("{} unused bytes that the device refused to read", offsets.len())],
-            });
-        }
+/// Returns the write of zeros over these positions, if the batch `last` is still the last batch.
+pub(super) fn write_of_zeros(
+    places: &Range<LogPosition>,
+    last: u64,
+    writer: &BatchWriter,
+    reader: &mut EntryReader,
+) -> Option<DiskWrite> {
+    let head = writer.head();
+    let block = head.block as u32;
+    let offsets = places.start.offset.next_multiple_of(block)..places.end.offset.next_multiple_of(block);
+    let segment = SegmentId(places.start.segment.into());
+    if head.sequence != last || !writer.is_flushed() || offsets.is_empty() || segment.0 >= head.end {
+        return None;
     }
+    let mut chunk = reader.acquire(writer.pool())?;
+    chunk.spare_mut(0..offsets.len()).fill(0);
+    Some(DiskWrite {
+        sequence: REPAIR_WRITE,
+        segment,
+        offset: offsets.start.into(),
+        bytes: chunk.freeze(offsets.len()),
+    })
 }

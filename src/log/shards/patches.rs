@@ -12,6 +12,7 @@ use core::ops::Range;
 
 use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
+use crate::log::shards::memory_extent::LogPosition;
 use crate::types::{EntryId, Index};
 
 /// The patches of a shard.
@@ -75,6 +76,15 @@ impl ShardPatches {
 }
 
 impl ShardLog {
+    /// Returns the disk extents and patches whose regions overlap these positions of one segment.
+    pub(in crate::log) fn extents_at<'a>(
+        &'a self,
+        places: &'a Range<LogPosition>,
+    ) -> impl Iterator<Item = &'a DiskExtent> {
+        let all = self.extents_in(places.start.segment).chain(&self.patches.extents).filter(|extent| !extent.is_lost());
+        all.filter(|extent| extent.place < places.end && extent.place.plus(extent.len_bytes as usize) > places.start)
+    }
+
     /// Reads entries from this patch from now on.
     pub(in crate::log) fn add_patch(&mut self, patch: DiskExtent) {
         // Nothing is known of the length of lost entries until they come back.

@@ -108,7 +108,7 @@ fn block_that_a_running_log_loses_is_repaired_and_the_next_start_needs_no_peer()
         let image = close(log);
         assert_eq!(end_of(&image), LogEnd::Clean, "{block:?} {loss:?}");
         let (mut log, shards) = open(image, &pool).unwrap();
-        assert!(!log.doubts.has_any(), "{block:?} {loss:?}");
+        assert!(!log.repairer.doubts().has_any(), "{block:?} {loss:?}");
         assert_eq!((*shards[0].vote.get(), *shards[1].vote.get()), (vote(4, 2), vote(4, 3)), "{block:?} {loss:?}");
         scrub_and_repair(&mut log, &Image::default());
         assert!(entries_of(&mut log) == expected, "{block:?} {loss:?}");
@@ -309,7 +309,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
         Log::open_as(disk, pool.clone(), options(), has_peers, closed).map(|(log, _)| log)
     };
     image.0.get_mut(&0).unwrap()[BLOCK..].fill(0);
-    assert!(!open_closed(&image, false).unwrap().doubts.has_any(), "only the proof is lost");
+    assert!(!open_closed(&image, false).unwrap().repairer.doubts().has_any(), "only the proof is lost");
 
     image.0.get_mut(&0).unwrap()[1024..].fill(0);
     assert!(matches!(open_closed(&image, false), Err(OpenError::Corrupt { offset: 1024, .. })));
@@ -319,7 +319,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
         log.end_doubt(shard);
     }
     submit_and_poll(&mut log);
-    assert!(!open_closed(&close(log), true).unwrap().doubts.has_any());
+    assert!(!open_closed(&close(log), true).unwrap().repairer.doubts().has_any());
 }
 
 #[test]

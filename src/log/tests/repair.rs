@@ -107,7 +107,7 @@ fn repair_keeps_a_batch_that_is_written_meanwhile() {
     log.disk_mut().image.0.get_mut(&0).unwrap()[512 + 24] ^= 1;
     log.disk_mut().eager = false;
     append_and_submit(&mut log, 1, 1, b"in the same block of 4 KiB");
-    log.repair(0, 512..1024);
+    log.repairer_mut().repair(0, 512..1024);
     poll(&mut log);
     poll(&mut log);
     assert_eq!(log.disk().writes.len(), 2, "the repair has read the disk before the batch was there");
@@ -148,7 +148,7 @@ fn torn_batch_that_the_scrubber_reports_is_no_damage() {
             log.write_last_proof().unwrap();
         }
         poll(&mut log);
-        log.repair(0, 512..1024);
+        log.repairer_mut().repair(0, 512..1024);
         assert_eq!(repair(&mut log, &image), []);
         assert!(!log.is_damaged());
     }

@@ -211,7 +211,7 @@ fn rewrite_of_long_entries_ends_or_leaves_room_for_a_snapshot() {
 #[test]
 fn patches_leave_a_full_log_the_room_to_free_itself() {
     let mut log = start(Image::default());
-    log.expect_peers();
+    log.repairer_mut().expect_peers();
     let quiet: Vec<Entry> = (0..5).map(|_| append_quiet(&mut log, 700)).collect();
     while await_room(&mut log) {
         let last = append(&mut log, BUSY.0, 1, &[7; 1900]);
@@ -240,7 +240,7 @@ fn patches_leave_a_full_log_the_room_to_free_itself() {
 #[test]
 fn full_log_patches_the_committed_entry_that_its_lane_waits_for() {
     let mut log = start(Image::default());
-    log.expect_peers();
+    log.repairer_mut().expect_peers();
     append_durably(&mut log, QUIET.0, 1, b"awaited");
     // A start finds the commit index in a vote, before the lane has read anything.
     log.shards.logs[1].committed = Index(1);

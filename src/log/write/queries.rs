@@ -1,5 +1,7 @@
 //! The facts about a log's writes that the other owners and the lane may read.
 
+use core::ops::Range;
+
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::events::NoRoom;
 use crate::log::format::batch::{self, HEADER_BYTES};
@@ -22,6 +24,11 @@ impl BatchWriter {
 
     pub(in crate::log) fn recent(&self) -> &RecentBatches {
         &self.recent
+    }
+
+    /// Returns whether a durable batch at these positions is still in memory.
+    pub(in crate::log) fn has_recent(&self, places: &Range<LogPosition>) -> bool {
+        self.recent.overlapping(places.clone(), self.head.durable).next().is_some()
     }
 
     pub(in crate::log) fn indexes(&self) -> &IndexQueue {
@@ -48,7 +55,7 @@ impl BatchWriter {
 
     /// Returns the segments that exist.
     #[cfg(feature = "node")]
-    pub(crate) fn segments(&self) -> core::ops::Range<u64> {
+    pub(crate) fn segments(&self) -> Range<u64> {
         self.head.first..self.head.end
     }
 
