@@ -95,8 +95,7 @@ pub(crate) use self::keeper::room::record_bytes_max;
 pub use self::keeper::usage::LogUsage;
 use self::keeper::view::SpaceView;
 pub use self::metrics::LogMetrics;
-pub use self::open::error::OpenError;
-pub use self::open::gap::Gap;
+pub use self::open::error::{Gap, OpenError};
 use self::open::recovery;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::open::salvage;

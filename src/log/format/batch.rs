@@ -35,6 +35,10 @@ pub(in crate::log) const BUNDLED_LOG: u8 = crate::limits::BUNDLED_LOG_VERSION;
 /// Smallest block of any disk. Batches begin at multiples of it on every disk.
 pub(in crate::log) const BLOCK_BYTES_MIN: usize = 512;
 
+/// Bytes kept free at the end of the last segment for votes and no-ops, so that a full log still elects: a thousand
+/// times with blocks of 4 KiB. Small segments keep a quarter of their length.
+pub(in crate::log) const VOTE_RESERVE_BYTES: u64 = 4 << 20;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(in crate::log) struct BatchHeader {
@@ -186,4 +190,28 @@ fn is_zero(block: &[u8]) -> bool {
 /// checksum, its payload. So four bytes per record bind a batch's header to every byte of its records.
 pub(in crate::log) fn extend_digest(digest: u32, header_crc: u32) -> u32 {
     crc32c_append(digest, &header_crc.to_le_bytes())
+}
+
+impl LogIdentity {
+    /// Returns whether a batch belongs to this log. The cluster of a circular log stands in its bases.
+    pub(in crate::log) fn owns(&self, header: &BatchHeader) -> bool {
+        let is_cluster = header.log_id().is_some() || header.owner == self.cluster;
+        is_cluster && (header.node, header.lane) == (self.node, self.lane)
+    }
+
+    /// Returns whether a batch has the id of this log, or one of them has no id.
+    pub(in crate::log) fn has_id_of(&self, header: &BatchHeader) -> bool {
+        header.log_id().zip(self.log_id).is_none_or(|(found, own)| found == own)
+    }
+
+    /// Returns the owner of another log's batch.
+    pub(in crate::log) fn of(&self, header: &BatchHeader) -> LogIdentity {
+        let cluster = if header.log_id().is_some() { self.cluster } else { header.owner };
+        LogIdentity { cluster, node: header.node, lane: header.lane, log_id: None }
+    }
+}
+
+/// Returns the bytes that are kept for votes and no-ops at the end of the last segment.
+pub(in crate::log) fn vote_reserve_bytes(segment_bytes: u64) -> u64 {
+    VOTE_RESERVE_BYTES.min(segment_bytes / 4)
 }

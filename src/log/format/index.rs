@@ -30,8 +30,8 @@ use crate::limits::BLOCK_BYTES_MAX;
 use crate::log::format::batch::{BatchHeader, REWRITTEN_LOG};
 use crate::log::format::members::{BaseContent, NAMED_MEMBERS_BYTES, NamedMembers};
 use crate::log::format::record::RecordError;
+use crate::log::identity::LogIdentity;
 use crate::log::open::error::OpenError;
-use crate::log::open::scan::Scanner;
 use crate::log::shards::Shards;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
@@ -159,9 +159,9 @@ impl IndexQueue {
         }
     }
 
-    /// Skips a segment that has an index.
-    fn skip(&mut self, header: &IndexHeader) {
-        let next = SegmentSpan { first: header.last, last: header.last, is_excluded: true };
+    /// Skips a segment that has an index, and ends with this batch.
+    pub(in crate::log) fn skip(&mut self, last: BatchHeader) {
+        let next = SegmentSpan { first: last, last, is_excluded: true };
         self.full.extend(self.current.replace(next).filter(|span| !span.is_excluded));
     }
 
@@ -312,8 +312,33 @@ pub(in crate::log) struct SegmentIndex {
 }
 
 impl SegmentIndex {
+    pub(in crate::log) fn segment(&self) -> u64 {
+        self.header.segment.into()
+    }
+
+    pub(in crate::log) fn last_batch(&self) -> BatchHeader {
+        self.header.last
+    }
+
+    /// Returns whether the index belongs to this log, and its segment begins right after the batch `previous`.
+    pub(in crate::log) fn continues(
+        &self,
+        previous: Option<&BatchHeader>,
+        identity: &LogIdentity,
+        shards: &Shards,
+    ) -> bool {
+        let header = &self.header;
+        let follows = match previous {
+            Some(previous) => (header.first, header.previous_crc) == (previous.sequence + 1, previous.header_crc),
+            None => header.segment > 0 || header.first == 1,
+        };
+        let is_ours =
+            identity.owns(&header.last) && (identity.log_id.is_none() || header.last.log_id() == identity.log_id);
+        follows && is_ours && self.has_shards_of(shards)
+    }
+
     /// Reads the index of a segment, if it has one.
-    fn read(disk: &mut impl SegmentSource, segment: u64) -> Result<Option<SegmentIndex>, DiskError> {
+    pub(in crate::log) fn read(disk: &mut impl SegmentSource, segment: u64) -> Result<Option<SegmentIndex>, DiskError> {
         let offset = index_offset(disk.segment_bytes());
         let mut bytes = vec![0; BLOCK_BYTES_MAX];
         disk.read_blocking(SegmentId(segment), offset, &mut bytes)?;
@@ -371,7 +396,7 @@ impl SegmentIndex {
     }
 
     /// Returns whether release 6ba5879 has written the index. It notes neither the length of entries nor any flag.
-    fn is_earlier(&self) -> bool {
+    pub(in crate::log) fn is_earlier(&self) -> bool {
         self.rows().flat_map(|(_, extents, ..)| extents).any(|extent| extent.bytes_and_flags == 0)
     }
 
@@ -381,7 +406,7 @@ impl SegmentIndex {
     }
 
     /// Adds the segment's content to the shards.
-    fn replay(&self, cluster: ClusterId, shards: &mut Shards) -> Result<(), OpenError> {
+    pub(in crate::log) fn replay(&self, cluster: ClusterId, shards: &mut Shards) -> Result<(), OpenError> {
         // Earlier releases did not note the length of entries.
         let entries: u64 = self.rows().flat_map(|(_, extents, ..)| extents).map(|extent| u64::from(extent.count)).sum();
         let mean_bytes = u64::from(self.header.last.offset) / entries.max(1);
@@ -403,7 +428,9 @@ impl SegmentIndex {
                     let (segment, offset) = (u64::from(self.header.segment), 0);
                     OpenError::Corrupt { segment, offset, what: alloc::format!("{malformed}") }
                 };
-                let content = BaseContent::split(row.has_base > 1, base_payload).map_err(corrupt)?;
+                let content = BaseContent::split(row.has_base > 1, base_payload)
+                    .ok_or(RecordError::Field("members of a base"))
+                    .map_err(corrupt)?;
                 shards.is_restarted |= log.replay_base(cluster, base, content, false);
                 log.base_segment = self.header.segment;
             }
@@ -497,54 +524,5 @@ impl ExtentRow {
             entry_bytes,
             is_rewritten: self.bytes_and_flags & IS_REWRITTEN != 0,
         }
-    }
-}
-
-impl<D: SegmentSource> Scanner<'_, D> {
-    /// Skips the next segment if it has an index that continues the log, and adds its content to `shards`.
-    pub(in crate::log) fn skip_indexed(
-        &mut self,
-        shards: &mut Shards,
-        queue: &mut IndexQueue,
-        trust: &mut IndexTrust,
-    ) -> Result<bool, OpenError> {
-        let segment = match &self.previous {
-            Some(previous) => u64::from(previous.segment) + 1,
-            None => self.next.segment,
-        };
-        if self.without_index == Some(segment) || !self.segments.contains(&segment) {
-            return Ok(false);
-        }
-        if self.next_index.as_ref().is_none_or(|index| u64::from(index.header.segment) != segment) {
-            self.next_index = SegmentIndex::read(self.disk, segment).map_err(OpenError::Disk)?;
-        }
-        let Some(index) = &self.next_index else {
-            self.without_index = Some(segment);
-            return Ok(false);
-        };
-        if !trust.accepts_earlier && index.is_earlier() {
-            trust.has_passed_over = true;
-            self.without_index = Some(segment);
-            return Ok(false);
-        }
-        let header = index.header;
-        let continues = match &self.previous {
-            Some(previous) => (header.first, header.previous_crc) == (previous.sequence + 1, previous.header_crc),
-            None => segment > 0 || header.first == 1,
-        };
-        let is_ours = self.identity.owns(&header.last)
-            && (self.identity.log_id.is_none() || header.last.log_id() == self.identity.log_id);
-        if !continues || !is_ours || !index.has_shards_of(shards) {
-            return Ok(false);
-        }
-        // Only the votes in the segment can end a doubt.
-        if shards.logs.iter().any(|log| log.is_in_doubt) {
-            self.without_index = Some(segment);
-            return Ok(false);
-        }
-        index.replay(ClusterId(self.identity.cluster), shards)?;
-        queue.skip(&header);
-        self.skip_to(header.last);
-        Ok(true)
     }
 }

@@ -4,7 +4,6 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use crate::log::record::RecordError;
 use crate::types::{Index, Members};
 
 /// Members, and the entry that names them. Precedes the state in a base's payload.
@@ -33,13 +32,12 @@ pub struct BaseContent<'a> {
 }
 
 impl<'a> BaseContent<'a> {
-    pub(in crate::log) fn split(has_members: bool, payload: &'a [u8]) -> Result<BaseContent<'a>, RecordError> {
+    pub(in crate::log) fn split(has_members: bool, payload: &'a [u8]) -> Option<BaseContent<'a>> {
         if !has_members {
-            return Ok(BaseContent { members: None, state: payload });
+            return Some(BaseContent { members: None, state: payload });
         }
-        let (members, state) =
-            payload.split_at_checked(NAMED_MEMBERS_BYTES).ok_or(RecordError::Field("members of a base"))?;
-        Ok(BaseContent { members: Some(bytemuck::pod_read_unaligned(members)), state })
+        let (members, state) = payload.split_at_checked(NAMED_MEMBERS_BYTES)?;
+        Some(BaseContent { members: Some(bytemuck::pod_read_unaligned(members)), state })
     }
 }
 

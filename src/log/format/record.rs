@@ -49,12 +49,13 @@
 
 use bytemuck::{Pod, Zeroable};
 
-pub(crate) use super::writer::{WRITER_BASE_BYTES, WRITER_SESSION, WriterState};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, INDEX_MAX, RECORD_HEADER_BYTES, TERM_MAX};
 use crate::log::format::members::{BaseContent, MEMBERS_BYTES};
 use crate::types::{
     ClusterId, EntryId, Index, Members, NodeId, ShardId, SharedBytes, Term, Vote, crc32c, crc32c_append,
 };
+
+pub(crate) use super::writer::{WRITER_BASE_BYTES, WRITER_SESSION, WriterState};
 
 /// Header of a record, with the same layout in memory, on the disk and on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
@@ -361,7 +362,7 @@ fn check_members(payload: &[u8]) -> Result<(), RecordError> {
 impl<'a> RecordRef<'a> {
     /// Returns the content of a base.
     pub fn base_content(&self) -> Result<BaseContent<'a>, RecordError> {
-        BaseContent::split(self.header.has_members(), self.payload)
+        BaseContent::split(self.header.has_members(), self.payload).ok_or(RecordError::Field("members of a base"))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Reasons why a log does not open.
 
 use alloc::string::String;
+use core::fmt;
 
-use crate::io::DiskError;
+use crate::io::{DiskError, SegmentId};
 use crate::log::format::batch;
-use crate::log::open::gap::Gap;
 
 /// Reason why a log does not open. The disk is unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -45,4 +45,29 @@ pub enum OpenError {
         /// Version on the disk.
         found: u16,
     },
+}
+
+/// First missing segment of a log, and an existing one that shows it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct Gap {
+    /// The missing segment.
+    pub segment: SegmentId,
+    /// Expected location of the missing segment.
+    pub location: String,
+    /// First segment after the gap. If the newest segments are missing: the last existing one, which is full.
+    pub next: SegmentId,
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Gap { segment, location, next } = self;
+        let state = if next > segment { "exists" } else { "is full" };
+        write!(
+            f,
+            "segment {} of the log is missing ({location}), although segment {} {state}. Put it back, because it may \
+             hold acknowledged records. Without it this node does not start; the other members continue. If you have \
+             put back an older segment, which the node had already replaced, move that file away again",
+            segment.0, next.0
+        )
+    }
 }

@@ -6,42 +6,14 @@
 //!
 //! The next segment must exist before a segment gets an index, and before entries use the room that is kept at its end.
 
-use alloc::string::String;
-use core::fmt;
-
 use crate::io::{DiskError, SegmentId, SegmentSource};
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::format::batch::{BatchHeader, WHOLE_LOG};
+use crate::log::format::batch::{BatchHeader, WHOLE_LOG, vote_reserve_bytes};
+use crate::log::open::error::Gap;
 use crate::log::shards::Shards;
-use crate::log::write::head::vote_reserve_bytes;
 
 /// Bytes that release 55a4f9f keeps free at the end of its last segment.
 const FIRST_RESERVE_BYTES: u64 = 512 << 10;
-
-/// First missing segment of a log, and an existing one that shows it.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub struct Gap {
-    /// The missing segment.
-    pub segment: SegmentId,
-    /// Expected location of the missing segment.
-    pub location: String,
-    /// First segment after the gap. If the newest segments are missing: the last existing one, which is full.
-    pub next: SegmentId,
-}
-
-impl fmt::Display for Gap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Gap { segment, location, next } = self;
-        let state = if next > segment { "exists" } else { "is full" };
-        write!(
-            f,
-            "segment {} of the log is missing ({location}), although segment {} {state}. Put it back, because it may \
-             hold acknowledged records. Without it this node does not start; the other members continue. If you have \
-             put back an older segment, which the node had already replaced, move that file away again",
-            segment.0, next.0
-        )
-    }
-}
 
 impl Gap {
     /// Finds the first gap in the numbers of the existing segments, of which `first` must be one or come later.

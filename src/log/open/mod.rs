@@ -3,7 +3,8 @@
 pub(super) mod bridge;
 mod cases;
 pub(super) mod error;
-pub(super) mod gap;
+mod gap;
+mod indexed;
 mod lost_end;
 pub(super) mod recovery;
 pub(super) mod replay;

@@ -11,8 +11,7 @@ use crate::log::format::members::BaseContent;
 use crate::log::format::record::{self, RecordError, RecordHeader, RecordKind, RecordRef};
 use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::{EndKind, decide};
-use crate::log::open::error::OpenError;
-use crate::log::open::gap::Gap;
+use crate::log::open::error::{Gap, OpenError};
 use crate::log::open::scan::{BatchStatus, Evidence, ScanPosition, ScanStep, Scanner, describe, describe_position};
 use crate::log::repair::mend;
 use crate::log::repair::mend::MendedBatch;
@@ -332,7 +331,9 @@ fn replay_base(
         let found = format!("a log of cluster {}", record.session);
         return Err(OpenError::Foreign { found, expected: format!("cluster {cluster}") });
     }
-    let content = BaseContent::split(record.has_members(), payload).map_err(|malformed| corrupt(place, malformed))?;
+    let content = BaseContent::split(record.has_members(), payload)
+        .ok_or(RecordError::Field("members of a base"))
+        .map_err(|malformed| corrupt(place, malformed))?;
     let log = &mut shards.logs[position];
     log.base_segment = place.segment;
     let is_restart = record.epoch != 0;

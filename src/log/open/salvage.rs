@@ -17,7 +17,7 @@ use crate::log::identity::LogIdentity;
 use crate::log::journal::term_trees;
 use crate::log::open::bridge::split_by_segment;
 use crate::log::open::cases::EndKind;
-use crate::log::open::gap::Gap;
+use crate::log::open::error::Gap;
 use crate::log::open::recovery::finish_replay;
 use crate::log::open::replay::LogReplay;
 use crate::log::open::scan::{Scanner, describe_position};

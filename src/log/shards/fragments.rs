@@ -8,7 +8,6 @@
 //! [`super::chain`] finds the terms of all entries before the last one, [`super::link`] builds the log again.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use core::ops::Range;
 
 use crate::limits::{INDEX_MAX, TERM_MAX};
@@ -16,47 +15,11 @@ use crate::log::format::members::NamedMembers;
 use crate::log::format::record::{self, LogTail, RecordHeader, RecordKind, RecordRef};
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::log::shards::non_records::NonRecords;
 use crate::log::shards::rewritten::{ReplayedCopies, push_copy};
 use crate::log::shards::sketch::{BASE, COMMITTED, CONTINUES, LOOSE, LogSketch, NAMED, TermMembers, TermRun};
+use crate::log::shards::unlinked::{LogFragment, ShardFragments};
 use crate::log::shards::{ShardLog, Shards};
 use crate::types::{EntryId, Index, Term, Vote};
-
-/// Consecutive entries that a shard's log once had.
-#[derive(Debug)]
-pub(super) struct LogFragment {
-    pub(super) extents: Vec<DiskExtent>,
-    pub(super) members: Vec<NamedMembers>,
-    pub(super) committed: Index,
-    pub(super) non_records: NonRecords,
-    pub(super) last_data: Index,
-    pub(super) last_state: Index,
-}
-
-/// Everything that is known of a shard in a log with holes.
-#[derive(Debug, Default)]
-pub(in crate::log) struct ShardFragments {
-    /// In the order of the log.
-    pub(super) ordered: Vec<LogFragment>,
-    is_detached: bool,
-    /// The members that loose entries and uncommitted patches name.
-    pub(super) other_members: Vec<TermMembers>,
-    /// The last part of a stored state among those entries.
-    pub(super) other_state: Index,
-    /// Pairs of runs: an entry that follows a gap or begins a term, and before it the entry that its header names.
-    predecessors: Vec<TermRun>,
-    /// The last entry that was checked for such a pair.
-    last_seen: EntryId,
-    /// The highest index that any record names as committed, even if the fragments do not reach it.
-    pub(in crate::log) claimed_commit: Index,
-    /// The following fields are set at the end of the scan.
-    pub(super) is_unlinked: bool,
-    pub(super) last: EntryId,
-    pub(super) committed: Index,
-    pub(super) released: Index,
-    pub(super) base: Vec<u8>,
-    pub(super) copies: ReplayedCopies,
-}
 
 impl Shards {
     /// Notes a hole that recovery has met, in one segment.

@@ -11,10 +11,10 @@ use crate::log::format::members::BaseContent;
 use crate::log::format::record;
 use crate::log::shards::chain::{ChainMeans, ChainSearch, TermChain};
 use crate::log::shards::disk_extent::DiskExtent;
-use crate::log::shards::fragments::{LogFragment, ShardFragments};
 use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::patches::subtract;
 use crate::log::shards::sketch::{BASE, LOOSE, LOST_TERMS_MAX, LogSketch};
+use crate::log::shards::unlinked::{LogFragment, ShardFragments};
 use crate::log::shards::{ShardLog, Shards};
 use crate::types::{ClusterId, EntryId, Index};
 

@@ -1,27 +1,8 @@
 //! Entries that a node cannot read, as its sketch names them. They tell a peer whether any node has the last record of
 //! a shard's writer.
 
-use bytemuck::{Pod, Zeroable};
-
-use super::sketch::LogSketch;
-use crate::types::{EntryId, Index};
-
-/// Unreadable entries of one term that no peer has sent for long. The node does not know them to be committed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
-#[repr(C)]
-pub(in crate::log) struct LostRun {
-    /// The term of the entry before them. Only nodes of release 0.1.2 use it.
-    pub(in crate::log) previous_term: u64,
-    pub(in crate::log) term: u64,
-    pub(in crate::log) first: u64,
-    pub(in crate::log) last: u64,
-}
-
-impl LostRun {
-    pub(super) fn is_within(&self, last: EntryId) -> bool {
-        [self.previous_term, self.term, last.term.0].is_sorted() && [1, self.first, self.last, last.index.0].is_sorted()
-    }
-}
+use crate::log::shards::sketch::LogSketch;
+use crate::types::Index;
 
 impl LogSketch {
     /// Returns whether the node can read no entry with this index.
@@ -34,6 +15,8 @@ impl LogSketch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::log::shards::sketch::LostRun;
+    use crate::types::EntryId;
     use crate::types::Term;
 
     /// Returns the sketch, as a peer decodes it, of a log with entries of these terms and these lost indexes.

@@ -1,9 +1,8 @@
 //! Positions in the log, and extents of entries that lie one after another in memory.
 
-use super::ShardLog;
 use crate::limits::RECORD_HEADER_BYTES;
-use crate::log::record::{self, RecordHeader};
-use crate::types::{EntryId, Index};
+use crate::log::format::record::{self, RecordHeader};
+use crate::types::EntryId;
 
 /// Maximum length of a memory extent, unless a single record is longer. This limits the bytes to walk to find an entry.
 pub(in crate::log) const EXTENT_BYTES_MAX: u32 = 16 << 10;
@@ -103,14 +102,6 @@ impl MemoryExtent {
             taken += 1;
         }
         (taken as u32, begin..end)
-    }
-}
-
-impl ShardLog {
-    /// Returns the last extent if it holds exactly the entries from `from` on. A reader that keeps up needs no search.
-    #[inline]
-    pub(in crate::log) fn newest_extent(&self, from: Index) -> Option<&MemoryExtent> {
-        self.memory_extents.back().filter(|extent| extent.first == from.0 && !extent.is_truncated)
     }
 }
 

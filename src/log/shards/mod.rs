@@ -3,6 +3,7 @@
 
 mod branches;
 pub(super) mod chain;
+mod copies;
 pub(super) mod disk_extent;
 mod fragments;
 mod guesses;
@@ -15,6 +16,7 @@ mod queries;
 pub(super) mod rewritten;
 pub(super) mod sketch;
 pub(super) mod term_tree;
+mod unlinked;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -23,11 +25,11 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use self::disk_extent::{BatchRange, DiskExtent};
-use self::fragments::ShardFragments;
 use self::memory_extent::{LogPosition, MemoryExtent};
 use self::non_records::{NonRecords, RUN_BYTES};
 use self::patches::ShardPatches;
 use self::rewritten::ReplayedCopies;
+use self::unlinked::ShardFragments;
 use crate::limits::SHARDS_MAX;
 use crate::log::format::members::{BaseContent, MembersHistory};
 use crate::log::format::record::{self, LogTail, RecordHeader, WriterState};
@@ -445,16 +447,6 @@ impl ShardLog {
             }
         }
         terms
-    }
-
-    #[cfg(test)]
-    pub(in crate::log) fn extent_counts(&self) -> (usize, usize) {
-        (self.disk_extents.len(), self.memory_extents.len())
-    }
-
-    #[cfg(test)]
-    pub(in crate::log) fn room(&self) -> usize {
-        self.memory_extents.capacity()
     }
 }
 

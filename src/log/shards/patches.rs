@@ -10,9 +10,7 @@
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::log::shards::ShardLog;
 use crate::log::shards::disk_extent::DiskExtent;
-use crate::log::shards::memory_extent::LogPosition;
 use crate::types::{EntryId, Index};
 
 /// The patches of a shard.
@@ -72,46 +70,6 @@ impl ShardPatches {
     pub(in crate::log) fn retain(&mut self, is_kept: impl Fn(&DiskExtent) -> bool) {
         self.extents.retain(&is_kept);
         self.loose.retain(&is_kept);
-    }
-}
-
-impl ShardLog {
-    /// Returns the disk extents and patches whose regions overlap these positions of one segment.
-    pub(in crate::log) fn extents_at<'a>(
-        &'a self,
-        places: &'a Range<LogPosition>,
-    ) -> impl Iterator<Item = &'a DiskExtent> {
-        let all = self.extents_in(places.start.segment).chain(&self.patches.extents).filter(|extent| !extent.is_lost());
-        all.filter(|extent| extent.place < places.end && extent.place.plus(extent.len_bytes as usize) > places.start)
-    }
-
-    /// Reads entries from this patch from now on.
-    pub(in crate::log) fn add_patch(&mut self, patch: DiskExtent) {
-        // Nothing is known of the length of lost entries until they come back.
-        for lost in self.disk_extents.iter_mut().filter(|extent| extent.is_lost()) {
-            let part = patch.part(lost.term, &lost.indexes());
-            lost.entry_bytes = lost.entry_bytes.saturating_add(part.map_or(0, |part| part.entry_bytes));
-        }
-        self.need.invalidate();
-        self.patches.extents.push(patch);
-    }
-
-    /// Adds each copy as a patch that is newer than the extent of one of its entries.
-    pub(super) fn add_patches(&mut self, copies: &[DiskExtent]) {
-        for copy in copies {
-            let later = &self.disk_extents[self.disk_extents.partition_point(|extent| extent.end() <= copy.first)..];
-            let mut overlapping = later.iter().take_while(|extent| extent.first < copy.end());
-            if overlapping.any(|extent| extent.is_lost() || extent.place < copy.place) {
-                self.add_patch(*copy);
-            }
-        }
-        self.patches.extents.sort_by_key(|patch| patch.place);
-    }
-
-    /// Returns whether this segment has patches or lost extents of the shard.
-    pub(in crate::log) fn has_repairs_in(&self, segment: u32) -> bool {
-        let is_patched = self.patches.extents.iter().any(|patch| patch.place.segment == segment);
-        is_patched || self.extents_in(segment).any(DiskExtent::is_lost)
     }
 }
 

@@ -1,10 +1,17 @@
-//! The facts about one shard that its lane may read.
+//! The facts about one shard that its lane and the owners of the log may read.
 
 use crate::log::format::members::NamedMembers;
 use crate::log::shards::ShardLog;
+use crate::log::shards::memory_extent::MemoryExtent;
 use crate::types::{Charter, Index, KeepRule};
 
 impl ShardLog {
+    /// Returns the last extent if it holds exactly the entries from `from` on. A reader that keeps up needs no search.
+    #[inline]
+    pub(in crate::log) fn newest_extent(&self, from: Index) -> Option<&MemoryExtent> {
+        self.memory_extents.back().filter(|extent| extent.first == from.0 && !extent.is_truncated)
+    }
+
     /// Returns the base as a record, for followers that must begin their log there. Empty if the log is whole.
     pub(crate) fn base(&self) -> &[u8] {
         &self.base
@@ -76,6 +83,16 @@ impl ShardLog {
     /// Returns whether at most one read brings all entries from `from` on into memory.
     pub(crate) fn is_within_one_read(&self, from: Index) -> bool {
         self.on_disk_from(from).len() <= 1
+    }
+
+    #[cfg(test)]
+    pub(in crate::log) fn extent_counts(&self) -> (usize, usize) {
+        (self.disk_extents.len(), self.memory_extents.len())
+    }
+
+    #[cfg(test)]
+    pub(in crate::log) fn room(&self) -> usize {
+        self.memory_extents.capacity()
     }
 
     /// Describes the entries, for the report of a failed run of the simulator.

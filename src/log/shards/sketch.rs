@@ -12,7 +12,6 @@ use bytemuck::{Pod, Zeroable, cast_slice};
 
 use crate::limits::{INDEX_MAX, TERM_MAX};
 use crate::log::format::members::NamedMembers;
-use crate::log::shards::lost_runs::LostRun;
 use crate::types::{EntryId, Index, Term};
 
 /// Bits in [`TermRun::flags`]. `CONTINUES`: the previous run of the sketch has the entry before this run.
@@ -79,6 +78,23 @@ pub(crate) struct TermRun {
 pub(in crate::log) struct TermMembers {
     pub(in crate::log) term: u64,
     pub(in crate::log) named: NamedMembers,
+}
+
+/// Unreadable entries of one term that no peer has sent for long. The node does not know them to be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(in crate::log) struct LostRun {
+    /// The term of the entry before them. Only nodes of release 0.1.2 use it.
+    pub(in crate::log) previous_term: u64,
+    pub(in crate::log) term: u64,
+    pub(in crate::log) first: u64,
+    pub(in crate::log) last: u64,
+}
+
+impl LostRun {
+    pub(super) fn is_within(&self, last: EntryId) -> bool {
+        [self.previous_term, self.term, last.term.0].is_sorted() && [1, self.first, self.last, last.index.0].is_sorted()
+    }
 }
 
 #[derive(Clone, Copy, Pod, Zeroable)]

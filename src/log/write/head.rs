@@ -5,7 +5,7 @@ use alloc::format;
 use crate::io::{Disk, DiskError, SegmentId};
 use crate::limits::{BATCH_BYTES_MAX, BLOCK_BYTES_MAX, RECORD_HEADER_BYTES, WRITES_IN_FLIGHT_MAX};
 use crate::log::events::NoRoom;
-use crate::log::format::batch::{self, HEADER_BYTES};
+use crate::log::format::batch::{self, HEADER_BYTES, VOTE_RESERVE_BYTES, vote_reserve_bytes};
 use crate::log::format::index::index_offset;
 use crate::log::format::members::NAMED_MEMBERS_BYTES;
 use crate::log::format::record::{self, RecordKind, WRITER_BASE_BYTES};
@@ -19,10 +19,6 @@ use crate::log::space::room::FreeRoom;
 
 /// Bytes kept free at a chunk's end for votes and no-ops while writes hold all other chunks.
 pub(in crate::log) const CHUNK_RESERVE_BYTES: usize = 2 * WRITES_IN_FLIGHT_MAX * BLOCK_BYTES_MAX;
-
-/// Bytes kept free at the end of the last segment for votes and no-ops, so that a full log still elects: a thousand
-/// times with blocks of 4 KiB. Small segments keep a quarter of their length.
-const VOTE_RESERVE_BYTES: u64 = 4 << 20;
 
 /// Length from which a batch takes whole blocks of [`BLOCK_BYTES_MAX`], even if the disk accepts smaller ones. Most
 /// filesystems and drives use such blocks inside, and write parts of them slowly: ext4 takes two to three times as long
@@ -462,11 +458,6 @@ impl WriteHead {
         let is_last = u64::from(segment) + 1 >= self.end_max();
         if is_last || self.is_out_of_segments() { NoRoom::Full } else { NoRoom::Busy }
     }
-}
-
-/// Returns the bytes that are kept for votes and no-ops at the end of the last segment.
-pub(in crate::log) fn vote_reserve_bytes(segment_bytes: u64) -> u64 {
-    VOTE_RESERVE_BYTES.min(segment_bytes / 4)
 }
 
 /// Returns an upper bound of [`WriteHead::followers_bytes`]. It allows 1 MiB for the copies of votes and bases.
