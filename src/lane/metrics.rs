@@ -18,7 +18,7 @@ pub struct ShardMetrics {
     pub applied: Index,
     /// The index of the log's first entry.
     pub first: Index,
-    /// See [`crate::log::Log::pinned_bytes`].
+    /// See `SpaceView::pinned_bytes`.
     pub pinned_bytes: u64,
     /// Submits without an outcome.
     pub pending_submits: usize,

@@ -76,13 +76,12 @@ mod write;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use self::events::{LogEvent, NewEntry, NoRoom, RecoveredShard, RepairNote};
-
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(crate) use self::closing_mark::ClosingMark;
+pub use self::events::{LogEvent, NewEntry, NoRoom, RecoveredShard, RepairNote};
 use self::format::batch;
 pub(crate) use self::format::bundle;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
@@ -374,7 +373,7 @@ impl<D: Disk> Log<D> {
     ///
     /// A first entry that is longer than `bytes_max` is a span by itself.
     ///
-    /// A damaged entry is being fetched until it is repaired. The log's `entries` tell the difference.
+    /// A damaged entry is being fetched until it is repaired. `EntryView::is_unreadable` tells the difference.
     ///
     /// # Panics
     /// If the shard has no entry `from`.
@@ -384,17 +383,18 @@ impl<D: Disk> Log<D> {
             // Entries that were appended after the failure are not in memory.
             return Span::Fetching;
         }
-        match self.shard(shard).newest_extent(from) {
+        let position = self.shards.position_of(shard);
+        match self.shards.logs[position].newest_extent(from) {
             Some(&MemoryExtent { count, len_bytes, .. }) if len_bytes as usize <= bytes_max => {
                 Span::Ready { count: count.into(), bytes: len_bytes as usize }
             }
-            _ => self.search_span(shard, from, bytes_max),
+            _ => self.search_span(position, from, bytes_max),
         }
     }
 
     #[inline(never)]
-    fn search_span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
-        self.fetcher().span(shard, from, bytes_max)
+    fn search_span(&mut self, position: usize, from: Index, bytes_max: usize) -> Span {
+        self.fetcher().span(position, from, bytes_max)
     }
 
     /// Returns the entries that are in memory.

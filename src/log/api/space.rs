@@ -111,8 +111,8 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// Like [`SpaceView::room_for_all`], but begins a rewrite if that may make the room. The log would not begin it by
-    /// itself, because it has room for shorter records.
+    /// Returns whether a leader has room for all parts of a record, and begins a rewrite if that may make the room. The
+    /// log would not begin it by itself, because it has room for shorter records.
     pub(crate) fn make_room_for_all(&mut self, shard: ShardId, len_bytes: usize) -> Result<(), NoRoom> {
         let space = self.space();
         let is_full = space.room_for_all(Some(shard), len_bytes) == Err(NoRoom::Full);

@@ -4,7 +4,8 @@
 //! The journal has one rule: it is written first. A batch with a new vote, a new term or members reaches the disk only
 //! after both copies have that fact. Other batches need no write of the journal.
 //!
-//! The journal also has each shard's [`Charter`], by the same rule. The log itself does not, so its format stays.
+//! The journal also has each shard's [charter](crate::types::Charter), by the same rule. The log itself does not, so
+//! its format stays.
 //!
 //! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard with a hole
 //! and without a journal asks its peers and guesses, and stays uncovered meanwhile.

@@ -116,9 +116,9 @@ impl SegmentRewrite {
             if last > log.committed || fetcher.entries().is_unreadable(shard, from) {
                 return Step::Blocked;
             }
-            // `span` would also read ahead, into segments that stay.
+            // A fetch would also read ahead, into segments that stay.
             let Span::Ready { count, .. } = fetcher.span_before(shard, from, ENTRY_BYTES_MAX, u64::MAX) else {
-                fetcher.span(shard, from, ENTRY_BYTES_MAX);
+                fetcher.fetch(shard, from);
                 return Step::Wait;
             };
             let entries = fetcher.entries();

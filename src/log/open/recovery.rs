@@ -12,7 +12,7 @@
 //! acknowledgements follow the contiguous prefix.
 //!
 //! A *circular* log begins with any segment, and its segments hold old data behind the end
-//! ([`crate::log::write::reclaim`]). A shard's first entry is then any one, and a later base must say which was the
+//! ([`crate::log::keeper::reclaim`]). A shard's first entry is then any one, and a later base must say which was the
 //! last that the shard has lost. Or copies of the entries before it must exist ([`crate::log::shards::rewritten`]).
 //!
 //! Bytes behind the end are not overwritten at once. They must never become part of the log when new batches are

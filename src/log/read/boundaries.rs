@@ -1,7 +1,6 @@
 //! Finds the places between two records. Only the headers of its entries show that a record has several parts.
 
 use crate::io::Disk;
-use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::format::record::{FLAG_CONTINUES, FLAG_MORE};
 use crate::log::read::fetch::EntryFetcher;
 use crate::types::{Index, ShardId};
@@ -59,7 +58,7 @@ impl<D: Disk> EntryFetcher<'_, D> {
             Some(_) => EntryFlag::Clear,
             None if entries.is_unreadable(shard, index) => EntryFlag::Damaged,
             None => {
-                self.span(shard, index, ENTRY_BYTES_MAX);
+                self.fetch(shard, index);
                 EntryFlag::Fetching
             }
         }

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use crate::io::Disk;
+use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::format::record;
 use crate::log::read::reader::EntryReader;
 use crate::log::read::view::EntryView;
@@ -71,11 +72,8 @@ impl<'a, D: Disk> EntryFetcher<'a, D> {
 
     /// Returns how many entries from `from` on are in memory, as [`Log::span`](crate::log::Log::span) describes. Starts
     /// to fetch the next entry of their term.
-    pub(in crate::log) fn span(&mut self, shard: ShardId, from: Index, bytes_max: usize) -> Span {
-        if self.writer.has_failed() {
-            return Span::Fetching;
-        }
-        let position = self.shards.position_of(shard);
+    #[inline]
+    pub(in crate::log) fn span(&mut self, position: usize, from: Index, bytes_max: usize) -> Span {
         let log = &self.shards.logs[position];
         let term = log.term_of(from);
         let mut span = GrowingSpan::new(from, bytes_max);
@@ -95,6 +93,13 @@ impl<'a, D: Disk> EntryFetcher<'a, D> {
             }
         }
         if count == 0 { Span::Fetching } else { Span::Ready { count, bytes } }
+    }
+
+    /// Starts to fetch an entry that is not in memory.
+    pub(in crate::log) fn fetch(&mut self, shard: ShardId, index: Index) {
+        if !self.writer.has_failed() {
+            self.span(self.shards.position_of(shard), index, ENTRY_BYTES_MAX);
+        }
     }
 
     /// Like [`EntryFetcher::span`], but only for entries that begin before the offset `end`. Starts no read.

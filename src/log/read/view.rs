@@ -28,6 +28,7 @@ impl<'a> EntryView<'a> {
     ///
     /// # Panics
     /// If the log has not reported the entries as ready in this turn.
+    #[inline]
     pub(crate) fn pieces(&self, shard: ShardId, from: Index, count: u32, pieces: &mut Vec<&'a [u8]>) {
         self.each_piece(shard, from, count, |piece| pieces.push(piece));
     }
@@ -36,6 +37,7 @@ impl<'a> EntryView<'a> {
     ///
     /// # Panics
     /// If the log has not reported the entries as ready in this turn.
+    #[inline]
     pub(crate) fn each_header(
         &self,
         shard: ShardId,
@@ -57,6 +59,7 @@ impl<'a> EntryView<'a> {
     ///
     /// # Panics
     /// If the log has not reported the entries as ready in this turn.
+    #[inline]
     pub(crate) fn bytes_of(&self, shard: ShardId, from: Index, count: u32) -> usize {
         let mut bytes = 0;
         self.each_piece(shard, from, count, |piece| bytes += piece.len());

@@ -157,7 +157,7 @@ impl LogHoles {
         self.holes.push(LogHole::check_of(places));
     }
 
-    /// Reads the extents at these positions once, unless that is under way.
+    /// Reads the extents at these positions once, unless such a check has begun.
     pub(super) fn check_extents(&mut self, places: Range<LogPosition>, segment_bytes: u64) {
         for part in split_by_segment(places, segment_bytes) {
             if !self.holes.iter().any(|hole| hole.is_check && hole.places == part) {

@@ -198,7 +198,7 @@ impl BatchRepairs {
         !core::mem::replace(&mut self.add(place).is_reported, true)
     }
 
-    /// Returns whether no read and no write of a repair is under way.
+    /// Returns whether no repair reads or writes.
     #[inline]
     pub(super) fn is_disk_free(&self) -> bool {
         matches!(self.io, RepairIo::Idle)
