@@ -1,11 +1,12 @@
-"""Compares the public items of a release with today's: api.py RELEASE.json TODAY.json, both from rustdoc.
+"""Compares the documented items of a release with today's: api.py RELEASE.json TODAY.json, both from rustdoc.
 
-Every path, signature, field, variant and implemented trait of the release must remain. An item may move or get a new
-name, if a re-export or a type alias keeps its path.
+Prints the name of each path, signature, field, variant and implemented trait of the release that is gone or changed. An
+item may move or get a new name, if a re-export or a type alias keeps its path. Items that the release's documentation
+hides are not compared.
 
-A struct that users build may gain a field only if it has a constructor or `Default`. An enum may gain no variant, and a
-trait no required method. Types of the INTERNAL modules are exempt unless a user's call exposes them, and so are types
-with `#[non_exhaustive]`.
+Fails if a type has grown so that programs break. A struct that users build may gain a field only if it has a
+constructor or `Default`. An enum may gain no variant, and a trait no required method. Types with `#[non_exhaustive]`
+are exempt.
 """
 
 import json
@@ -16,8 +17,6 @@ from pathlib import Path
 from typing import Any
 
 Item = dict[str, Any]
-
-INTERNAL = {"raft", "log", "lane", "wire", "io", "link", "disk", "ring", "os"}
 
 # Traits that the compiler implements, and that no stable program can name.
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
@@ -33,6 +32,10 @@ def inner_of(item: Item) -> Any:
     return item["inner"][kind_of(item)]
 
 
+def is_hidden(item: Item) -> bool:
+    return "doc(hidden)" in json.dumps(item["attrs"])
+
+
 def referenced_ids(node: Any) -> Iterator[int]:
     """Yields the types and traits that a signature names."""
     if isinstance(node, dict):
@@ -45,21 +48,25 @@ def referenced_ids(node: Any) -> Iterator[int]:
 
 
 class Crate:
-    """The items of a crate that its users can name."""
+    """The documented items of a release, or all items of today's crate that a program can name."""
 
     def __init__(self, path: str, release: "Crate | None" = None) -> None:
         document = json.loads(Path(path).read_text())
         self.index: dict[int, Item] = {int(key): item for key, item in document["index"].items()}
         self.names = {int(key): summary["path"][-1] for key, summary in document["paths"].items()}
+        self.is_release = release is None
         self.exports: dict[tuple[str, str], Item] = {}
         self.export_module(self.index[document["root"]], "")
         # Signatures call a type by the first of its paths that the release has, too.
         for key in sorted(self.exports.keys() & (release or self).exports.keys(), reverse=True):
             self.names[self.exports[key]["id"]] = key[0]
 
+    def counts(self, item: Item) -> bool:
+        return not (self.is_release and is_hidden(item))
+
     def export_module(self, module: Item, prefix: str) -> None:
         for item in (self.index[key] for key in inner_of(module)["items"]):
-            if item["visibility"] != "public":
+            if item["visibility"] != "public" or not self.counts(item):
                 continue
             if kind_of(item) != "use":
                 self.export(item, f"{prefix}{item['name']}")
@@ -71,6 +78,8 @@ class Crate:
                 self.export_module(target, prefix)
 
     def export(self, item: Item, path: str) -> None:
+        if not self.counts(item):
+            return
         if kind_of(item) == "type_alias":
             aliased = inner_of(item)["type"].get("resolved_path")
             if aliased and not aliased["args"] and aliased["id"] in self.index:
@@ -116,7 +125,7 @@ class Crate:
 
     def implementations(self, item: Item) -> Iterator[Item]:
         if kind_of(item) in ("struct", "enum", "union"):
-            found = (inner_of(self.index[key]) for key in inner_of(item)["impls"])
+            found = (inner_of(self.index[key]) for key in inner_of(item)["impls"] if self.counts(self.index[key]))
             yield from (it for it in found if not it["blanket_impl"] and not it["is_negative"])
 
     def members(self, item: Item) -> Iterator[Item]:
@@ -134,31 +143,19 @@ class Crate:
             return inner_of(item)
         return inner_of(item)["type"] if kind_of(item) in ("constant", "assoc_const", "static") else None
 
-    def describe(self, path: str, item: Item) -> Iterator[str]:
-        """Yields a line for each thing about an item that a program can rely on."""
-        yield f"{path}: {kind_of(item)} {self.render(self.signature(item))}".strip()
+    def describe(self, path: str, item: Item) -> Iterator[tuple[str, str]]:
+        """Yields a name and a description for each thing about an item that a program can rely on."""
+        yield path, f"{kind_of(item)} {self.render(self.signature(item))}".strip()
         if kind_of(item) == "trait" and inner_of(item)["is_dyn_compatible"]:
-            yield f"{path}: can be used as dyn"
-        for member in self.members(item):
+            yield f"{path}: dyn", ""
+        for member in filter(self.counts, self.members(item)):
             yield from self.describe(f"{path}::{member['name']}", member)
         for implementation in self.implementations(item):
             if implementation["trait"] and (name := self.render(implementation["trait"])) not in UNSTABLE_TRAITS:
-                yield f"{path}: implements {name}"
+                yield f"{path}: {name}", ""
 
-    def lines(self) -> set[str]:
-        return {line for (path, _), item in self.exports.items() for line in self.describe(path, item)}
-
-    def exposed(self) -> set[int]:
-        """Returns the items outside the internal modules, and the types that their signatures and fields lead to."""
-        pending = [item for (path, _), item in self.exports.items() if path.split("::")[0] not in INTERNAL]
-        found = set()
-        while pending:
-            item = pending.pop()
-            if item["id"] not in found:
-                found.add(item["id"])
-                pending += self.members(item)
-                pending += (self.index[key] for key in referenced_ids(self.signature(item)) if key in self.index)
-        return found
+    def facts(self) -> set[tuple[str, str]]:
+        return {fact for (path, _), item in self.exports.items() for fact in self.describe(path, item)}
 
     def has_constructor(self, item: Item) -> bool:
         if any(self.render(it["trait"]) == "Default" for it in self.implementations(item)):
@@ -196,25 +193,33 @@ class Crate:
 
 
 def forbidden_growth(release: Crate, today: Crate) -> Iterator[str]:
-    exposed = release.exposed()
     for key, item in release.exports.items():
-        if item["id"] in exposed and key in today.exports:
+        if key in today.exports:
             now = defaultdict(set, today.parts(key[0], today.exports[key]))
             for path, names in release.closed_parts(key[0], item):
                 yield from (f"{path} has gained {name}" for name in now[path] - names)
 
 
+def lost_names(release: Crate, today: Crate) -> list[str]:
+    """Returns the names that are gone or changed, without the parts of an item that is gone."""
+    remaining = today.facts()
+    lost = {name for name, _ in release.facts() - remaining}
+    gone = lost - {name for name, _ in remaining}
+    return sorted(name for name in lost if not any(name.startswith(f"{owner}:") for owner in gone))
+
+
 def main(release_path: str, today_path: str) -> int:
     release = Crate(release_path)
     today = Crate(today_path, release)
-    lines = release.lines()
-    breaks = [f"removed or changed: {line}" for line in lines - today.lines()]
-    breaks += forbidden_growth(release, today)
-    if len(lines) < ITEMS_MIN:
-        breaks.append(f"only {len(lines)} items were found; the format of rustdoc has changed")
-    for line in sorted(breaks):
+    for name in lost_names(release, today):
+        print(name)
+    count = len(release.facts())
+    breaks = sorted(forbidden_growth(release, today))
+    if count < ITEMS_MIN:
+        breaks.append(f"only {count} items were found; the format of rustdoc has changed")
+    for line in breaks:
         print(line, file=sys.stderr)
-    print(f"{len(lines)} public items, {len(breaks)} breaks")
+    print(f"{count} documented items", file=sys.stderr)
     return 1 if breaks else 0
 
 

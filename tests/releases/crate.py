@@ -67,7 +67,7 @@ def document(build: Build, scratch: Path, output: str) -> int:
     command = ["rustdoc", build.library["target"]["src_path"], "--crate-name=plimsoll", f"--out-dir={scratch}"]
     command += ["-Zunstable-options", "--output-format=json", "--document-private-items", "--document-hidden-items"]
     command += [f'--cfg=feature="{feature}"' for feature in build.library["features"]]
-    command += ["--cfg=internals", *build.flags(build.package["dependencies"])]
+    command += build.flags(build.package["dependencies"])
     # The JSON format is unstable. The toolchain is pinned, and writes both sides of a comparison.
     status = subprocess.run(command, env=build.environment() | {"RUSTC_BOOTSTRAP": "1"}, check=False).returncode
     if status == 0:
