@@ -43,6 +43,8 @@ pub(crate) fn await_outcomes(client: &mut Client, count: usize, into: &mut Vec<C
 pub(crate) struct Ledger {
     pub(crate) client: Client,
     shard: ShardId,
+    /// The first index that the check reads. Other clients may have records before it.
+    pub(crate) from: Index,
     next: u64,
     in_flight: BTreeMap<RequestId, u64>,
     /// Committed records, with the reported index.
@@ -66,6 +68,7 @@ impl Ledger {
         Ledger {
             client: Client::connect(cluster.client_options()).unwrap(),
             shard: ShardId(shard),
+            from: Index(1),
             next: 0,
             in_flight: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
@@ -174,8 +177,8 @@ impl Ledger {
 
     /// Returns a replica's first index, and its records up to `end` as index and record number. Checks every byte.
     fn read(&self, cluster: &Cluster, node: NodeId, end: Index) -> (Index, Vec<(Index, u64)>) {
-        let mut first = Index(1);
-        let mut reader = Reader::open(cluster.client_options(), node, self.shard, Index(1)).unwrap();
+        let mut first = self.from;
+        let mut reader = Reader::open(cluster.client_options(), node, self.shard, first).unwrap();
         let mut found = Vec::new();
         let until = Instant::now() + PATIENCE;
         loop {

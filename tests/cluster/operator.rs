@@ -29,12 +29,13 @@ pub(crate) fn run_documented(program: &Path, beginning: &str, paths: &[(&str, &P
     Command::new(program).args(arguments).output().unwrap()
 }
 
-/// Returns all commands in a section of [`PAGES`].
+/// Returns all commands in a section of [`PAGES`]. A block of `text` shows output.
 pub(crate) fn documented_commands(heading: &str) -> impl Iterator<Item = &'static str> {
     let heading = format!("\n## {heading}\n");
     let (_, section) = PAGES.iter().find_map(|page| page.split_once(&heading)).expect("a page has this section");
     let section = section.split("\n## ").next().unwrap();
-    section.split("```").skip(1).step_by(2).flat_map(|block| block.trim().lines())
+    let blocks = section.split("```").skip(1).step_by(2);
+    blocks.filter(|block| !block.starts_with("text\n")).flat_map(|block| block.trim().lines())
 }
 
 pub(crate) fn assert_done(output: &Output) {
@@ -63,12 +64,7 @@ fn stop(cluster: &mut Cluster, ledger: &mut Ledger, id: NodeId) {
 fn run_under_load(cluster: &Cluster, ledger: &mut Ledger, id: NodeId, command: &str) -> Output {
     std::thread::scope(|scope| {
         let paths = [("/etc/plimsoll/", cluster.config_path(id))];
-        // Earlier releases lack this command.
-        let program = if command.starts_with("plimsoll wait ") {
-            Path::new(env!("CARGO_BIN_EXE_plimsoll"))
-        } else {
-            cluster.program()
-        };
+        let program = cluster.program();
         let run = scope.spawn(move || run_documented(program, command, &paths));
         ledger.load(4, |_| run.is_finished());
         run.join().unwrap()

@@ -23,7 +23,7 @@ struct Progress {
 struct Bank(Arc<Progress>);
 
 /// Returns the file `tables` after this many transactions. Transaction n adds n to account n % 10.
-fn tables(transactions: u64) -> String {
+pub(crate) fn tables(transactions: u64) -> String {
     let balance = |account| (1..=transactions).filter(|number| number % ACCOUNTS == account).sum::<u64>();
     [transactions].into_iter().chain((0..ACCOUNTS).map(balance)).map(|number| format!("{number}\n")).collect()
 }
@@ -53,15 +53,15 @@ impl Engine for Bank {
 }
 
 /// Continues where a release's engine has ended: loads its checkpoint, and applies the rest of its [`TRANSACTIONS`].
-/// Then commits one transaction, saves a checkpoint, and commits another one.
-pub(crate) fn continue_bank(options: TakeoverOptions) {
+/// Then commits one transaction, saves a checkpoint, and commits another one. Returns the number of transactions that
+/// the loaded checkpoint had.
+pub(crate) fn continue_bank(options: TakeoverOptions) -> u64 {
     let progress = Arc::new(Progress::default());
     let takeover = Takeover::new(options).unwrap();
     takeover.start(Bank(Arc::clone(&progress))).unwrap();
     let epoch = takeover.wait_until_leading(PATIENCE);
     let epoch = epoch.unwrap_or_else(|| panic!("the engine does not lead: {:?}", takeover.failure()));
     let loaded = progress.loaded.load(Ordering::SeqCst);
-    assert!((1..TRANSACTIONS).contains(&loaded), "the checkpoint has {loaded} transactions");
     assert_eq!(progress.applied.load(Ordering::SeqCst), TRANSACTIONS);
 
     let commit = |number: u64| {
@@ -73,4 +73,5 @@ pub(crate) fn continue_bank(options: TakeoverOptions) {
     wait_for("the engine saves", || progress.saved.load(Ordering::SeqCst) == TRANSACTIONS + 1);
     commit(TRANSACTIONS + 2);
     takeover.stop(PATIENCE).unwrap();
+    loaded
 }

@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod bank;
+mod engines;
+mod files;
 mod fixture;
 #[allow(dead_code, unused_imports, reason = "the tests of the gateway use the rest")]
 #[path = "../kafka/harness.rs"]
@@ -11,31 +13,31 @@ mod kafka;
 mod loop_device;
 #[path = "../support/mod.rs"]
 mod support;
+mod teller;
 
 use std::fs;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use plimsoll::client::Writer;
 use plimsoll::client::ring::{AttachOptions, Attachment, Replica};
-use plimsoll::client::{Reader, Writer};
 use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
 use plimsoll::log::verify::LogEnd;
 use plimsoll::node::Node;
 use plimsoll::node::verify::verify_directory;
-use plimsoll::types::{Index, NodeId, ShardId};
+use plimsoll::types::{NodeId, ShardId};
 use toml::{Table, Value};
 
 use crate::bank::continue_bank;
 use crate::fixture::{
-    DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, WRITER_RECORDS, command,
-    first_segment, output_of, record_line,
+    DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, WRITER_RECORDS,
+    assert_records, assert_records_of, command, first_segment, output_of,
 };
 use crate::kafka::{CROWDED_PATIENCE, PROGRAM, ResponseError, retry};
 use crate::loop_device::LoopDevice;
-use crate::support::wait_for_some;
+use crate::support::{wait_for, wait_for_some};
 
 const NODE: NodeId = NodeId(1);
 
@@ -50,10 +52,7 @@ fn archives(kind: Kind, since: &[&str]) -> Vec<PathBuf> {
 
 /// Returns a cluster of today's nodes with the files of an archive. Starts no node.
 fn unpack(kind: Kind, archive: &Path, name: &str) -> Cluster {
-    println!("{} as cluster {name}", archive.display());
-    let cluster = kind.cluster(Path::new(PROGRAM), name);
-    output_of(Command::new("tar").arg("-xzmof").arg(archive).current_dir(cluster.directory()));
-    cluster
+    kind.unpack(Path::new(PROGRAM), archive, name)
 }
 
 /// Runs a check on the data directories of each archive, and on those that are restored from its backup.
@@ -69,11 +68,16 @@ fn check_each(kind: Kind, since: &[&str], check: fn(&mut Cluster)) {
 
 /// Returns a cluster of today's nodes that is restored from the backup in an archive. Starts no node.
 fn restore(kind: Kind, archive: &Path) -> Cluster {
+    restore_with(kind, archive, &["backup"])
+}
+
+/// Like [`restore`], with these arguments for `plimsoll restore`.
+fn restore_with(kind: Kind, archive: &Path, arguments: &[&str]) -> Cluster {
     let restored = unpack(kind, archive, "restored");
     for id in restored.ids() {
         fs::remove_dir_all(&restored.config(id).data_dir).unwrap();
         let mut restore = Command::new(PROGRAM);
-        restore.args(["restore", "backup", "--config"]).arg(restored.config_path(id));
+        restore.arg("restore").args(arguments).arg("--config").arg(restored.config_path(id));
         output_of(restore.current_dir(restored.directory()));
     }
     restored
@@ -89,27 +93,6 @@ fn start(cluster: &mut Cluster) {
     cluster.await_leaders().unwrap();
 }
 
-/// Checks that every node has every record that the release had.
-fn assert_records(cluster: &Cluster) {
-    assert_records_of(cluster, 0..cluster.config(NODE).shards);
-}
-
-fn assert_records_of(cluster: &Cluster, shards: Range<u32>) {
-    for shard in shards {
-        let expected = fs::read_to_string(cluster.directory().join(format!("records-{shard}"))).unwrap();
-        let first = expected.split(' ').next().unwrap().parse().expect("the fixture has records");
-        for node in cluster.ids() {
-            let mut reader = Reader::open(cluster.client_options(), node, ShardId(shard), Index(first)).unwrap();
-            for line in expected.lines() {
-                let record = reader.next_record(CROWDED_PATIENCE).unwrap();
-                let record = record.unwrap_or_else(|| panic!("node {node} lacks a record of shard {shard}: {line}"));
-                let head = format!("{} {} {} {}", record.id.index, record.id.term, record.timestamp, record.epoch);
-                assert_eq!(record_line(&head, record.payload), line, "node {node}, shard {shard}");
-            }
-        }
-    }
-}
-
 /// Checks that the nodes keep their records and accept another one.
 fn continues(cluster: &mut Cluster) {
     start(cluster);
@@ -120,12 +103,12 @@ fn continues(cluster: &mut Cluster) {
 
 #[test]
 fn data_directories_open() {
-    check_each(Kind::Records, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9"], continues);
+    check_each(Kind::Records, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], continues);
 }
 
 #[test]
 fn logs_that_have_wrapped_around_open() {
-    check_each(Kind::Wrapped, &["6ba5879", "89933f13", "ac8ca3c9"], continues);
+    check_each(Kind::Wrapped, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], continues);
 }
 
 /// Whether a segment of the first node's first lane contains these bytes.
@@ -136,25 +119,25 @@ fn log_contains(cluster: &Cluster, bytes: &[u8]) -> bool {
 
 #[test]
 fn logs_with_rewritten_entries_open() {
-    for archive in archives(Kind::Rewritten, &["89933f13", "ac8ca3c9"]) {
+    for archive in archives(Kind::Rewritten, &["89933f13", "ac8ca3c9", "a50add3c"]) {
         let cluster = unpack(Kind::Rewritten, &archive, "fixture");
         assert!(log_contains(&cluster, b"PLMB\x03"), "a batch has format 3");
         assert!(!first_segment(&cluster).exists());
         // 29 records were in that segment, and 10 followed their rewrite.
         assert_eq!(fs::read_to_string(cluster.directory().join("records-1")).unwrap().lines().count(), 39);
     }
-    check_each(Kind::Rewritten, &["89933f13", "ac8ca3c9"], continues);
+    check_each(Kind::Rewritten, &["89933f13", "ac8ca3c9", "a50add3c"], continues);
 }
 
 #[test]
 fn writers_continue_from_their_entries_and_bases() {
-    for archive in archives(Kind::Writers, &["ac8ca3c9"]) {
+    for archive in archives(Kind::Writers, &["ac8ca3c9", "a50add3c"]) {
         let cluster = unpack(Kind::Writers, &archive, "fixture");
         assert!(log_contains(&cluster, b"PLMB\x04"), "a batch has format 4");
         assert_eq!(backup_format(&cluster), Some(3));
         assert_eq!(fs::read_to_string(cluster.directory().join("records-2")).unwrap(), "", "only a base is left");
     }
-    check_each(Kind::Writers, &["ac8ca3c9"], |cluster| {
+    check_each(Kind::Writers, &["ac8ca3c9", "a50add3c"], |cluster| {
         start(cluster);
         assert_records_of(cluster, 0..2);
         for shard in [1, 2] {
@@ -176,19 +159,19 @@ fn empty_blocks(segment: &[u8]) -> impl Iterator<Item = usize> {
 /// A log with a hole is clean only if patches have the lost entries, and a vote with a tail follows the hole.
 #[test]
 fn logs_with_patches_and_tails_are_whole_without_their_peers() {
-    for archive in archives(Kind::Patched, &["ac8ca3c9"]) {
+    for archive in archives(Kind::Patched, &["ac8ca3c9", "a50add3c"]) {
         let cluster = unpack(Kind::Patched, &archive, "fixture");
         let segment = fs::read(first_segment(&cluster)).unwrap();
         let patch = segment.windows(5).position(|window| window == b"PLMB\x03").expect("a batch has format 3");
         assert!(empty_blocks(&segment).next().unwrap() < patch, "the log has a hole");
         assert_eq!(log_end(&cluster), LogEnd::Clean);
     }
-    check_each(Kind::Patched, &["ac8ca3c9"], continues);
+    check_each(Kind::Patched, &["ac8ca3c9", "a50add3c"], continues);
 }
 
 #[test]
 fn closing_files_reveal_the_lost_end_of_a_log() {
-    for archive in archives(Kind::Patched, &["ac8ca3c9"]) {
+    for archive in archives(Kind::Patched, &["ac8ca3c9", "a50add3c"]) {
         let cluster = unpack(Kind::Patched, &archive, "fixture");
         let mut segment = fs::read(first_segment(&cluster)).unwrap();
         let hole = empty_blocks(&segment).next().unwrap();
@@ -201,7 +184,7 @@ fn closing_files_reveal_the_lost_end_of_a_log() {
 
 #[test]
 fn backups_with_stand_ins_are_restored_and_name_their_loss() {
-    for archive in archives(Kind::Damaged, &["ac8ca3c9"]) {
+    for archive in archives(Kind::Damaged, &["ac8ca3c9", "a50add3c"]) {
         let mut restored = restore(Kind::Damaged, &archive);
         assert_eq!(backup_format(&restored), Some(2));
         start(&mut restored);
@@ -243,7 +226,7 @@ fn nodes_keep_the_history_of_their_peers() {
 
 #[test]
 fn devices_open() {
-    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9"]) {
+    for archive in archives(Kind::Device, &["55a4f9f", "6ba5879", "89933f13", "ac8ca3c9", "a50add3c"]) {
         let Some(device) = LoopDevice::attach(DEVICE_MIB, 512) else { return };
         let mut cluster = unpack(Kind::Device, &archive, "fixture");
         fs::write(device.path(), fs::read(cluster.directory().join("device")).unwrap()).unwrap();
@@ -255,7 +238,7 @@ fn devices_open() {
 
 #[test]
 fn engines_resume_from_their_checkpoints() {
-    check_each(Kind::Engine, &["6ba5879", "89933f13", "ac8ca3c9"], |cluster| {
+    check_each(Kind::Engine, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
         let node = Node::start(cluster.config(NODE).clone()).unwrap();
         let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(0), 9);
         let mut replica = Replica::new([Attachment::embedded(&node.attach_point(), options).unwrap()], 1 << 20);
@@ -280,11 +263,12 @@ fn engines_resume_from_their_checkpoints() {
 
 #[test]
 fn takeovers_continue_from_the_checkpoints_and_logs_of_earlier_takeovers() {
-    for release in ["89933f13", "ac8ca3c9"] {
+    for release in ["89933f13", "ac8ca3c9", "a50add3c"] {
         let archive = Kind::Engine.archive(release);
         for cluster in [unpack(Kind::Engine, &archive, "fixture"), restore(Kind::Engine, &archive)] {
             let node = Node::start(cluster.config(NODE).clone()).unwrap();
-            continue_bank(node.takeover_options());
+            let loaded = continue_bank(node.takeover_options());
+            assert!((1..TRANSACTIONS).contains(&loaded), "the checkpoint has {loaded} transactions");
         }
     }
 }
@@ -299,7 +283,7 @@ fn assert_values(cluster: &Cluster, get: &str) {
 
 #[test]
 fn state_machines_continue_from_their_stored_states() {
-    check_each(Kind::Stored, &["89933f13", "ac8ca3c9"], |cluster| {
+    check_each(Kind::Stored, &["89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
         let commands = fs::read_to_string(cluster.directory().join("records-0")).unwrap();
         assert_eq!(commands.lines().count(), 1, "only the state has the earlier commands");
         start(cluster);
@@ -312,7 +296,7 @@ fn state_machines_continue_from_their_stored_states() {
 
 #[test]
 fn state_machines_continue_from_their_saved_states() {
-    for archive in archives(Kind::Machine, &["6ba5879", "89933f13", "ac8ca3c9"]) {
+    for archive in archives(Kind::Machine, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"]) {
         let mut cluster = unpack(Kind::Machine, &archive, "fixture");
         start(&mut cluster);
         // Without the file, the store applies the stored commands.
@@ -324,7 +308,7 @@ fn state_machines_continue_from_their_saved_states() {
 
 #[test]
 fn kafka_topics_producers_and_groups_continue() {
-    check_each(Kind::Kafka, &["6ba5879", "89933f13", "ac8ca3c9"], |cluster| {
+    check_each(Kind::Kafka, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
         start(cluster);
         assert_records(cluster);
         let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();
@@ -335,17 +319,21 @@ fn kafka_topics_producers_and_groups_continue() {
         assert_eq!(retry(cluster, |it| it.produce("orders", kafka::batch(20..21, 100))), Ok(20));
 
         assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(Some(GROUP_OFFSET)));
-        let stranger = retry(cluster, |it| it.commit("audit", ("", -1), 9, ""));
-        assert_eq!(stranger, Err(ResponseError::UnknownMemberId), "the group keeps its member");
+        let stranger = || retry(cluster, |it| it.commit("audit", ("", -1), 9, ""));
+        if cluster.config(NODE).cluster == "restored" {
+            wait_for("the restore has ended the member's session", || stranger().is_ok());
+        } else {
+            assert_eq!(stranger(), Err(ResponseError::UnknownMemberId), "the group keeps its member");
+        }
     });
 }
 
 #[test]
 fn kafka_journals_of_version_2_open() {
-    for archive in archives(Kind::Journal, &["89933f13", "ac8ca3c9"]) {
+    for archive in archives(Kind::Journal, &["89933f13", "ac8ca3c9", "a50add3c"]) {
         assert!(log_contains(&unpack(Kind::Journal, &archive, "fixture"), b"kafka\0\0\x02"), "a record has version 2");
     }
-    check_each(Kind::Journal, &["89933f13", "ac8ca3c9"], |cluster| {
+    check_each(Kind::Journal, &["89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
         start(cluster);
         assert_records(cluster);
         let batches = retry(cluster, |it| it.fetch("orders", 0)).unwrap();

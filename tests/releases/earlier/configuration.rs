@@ -2,7 +2,7 @@
 //!
 //! The release names its keys in the error for an unknown one. No probe names a cluster, so none reaches a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;
@@ -13,7 +13,7 @@ use plimsoll::local::Cluster;
 use plimsoll::node::Config;
 use toml::{Table, Value};
 
-use crate::{assert_none_lost, earlier, release_directory, today};
+use crate::{assert_removals_are_listed, earlier, release_directory, today};
 
 const SAMPLES: [&str; 6] = ["1", "true", "'text'", "'127.0.0.1:1'", "[1]", "['text']"];
 
@@ -85,11 +85,12 @@ fn retain_known(table: &mut Table, prefix: &str) {
 fn configuration_keys_remain() {
     let mut keys = KEYS.clone();
     collect_keys("kafka.topics.any.", "[kafka.topics.any]", &mut keys);
-    let (mut lost, mut accepted) = (Vec::new(), 0);
+    let mut lost = BTreeSet::new();
+    let mut accepted = 0;
     for (name, header) in &keys {
         let assignment = format!("{header}\n{} =", name.rsplit('.').next().unwrap());
         if error_for(today(), &format!("{assignment} 1")).contains("unknown field") {
-            lost.push(name.clone());
+            lost.insert(name.clone());
             continue;
         }
         let mut values = Vec::from(SAMPLES.map(str::to_owned));
@@ -100,11 +101,11 @@ fn configuration_keys_remain() {
         for value in values.iter().filter(|value| accepts(&earlier(), &format!("{assignment} {value}"))) {
             accepted += 1;
             if !accepts(today(), &format!("{assignment} {value}")) {
-                lost.push(format!("{name} = {value}"));
+                lost.insert(format!("{name} = {value}"));
             }
         }
     }
-    assert_none_lost(&lost);
+    assert_removals_are_listed("key", &lost);
     assert!(accepted > 40, "only {accepted} values were tried");
 }
 

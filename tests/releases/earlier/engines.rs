@@ -1,87 +1,122 @@
-//! The release's C++ engine on the release's own library, beside today's node.
+//! The release's C++ engines on the release's own library.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use plimsoll::local::Cluster;
 use plimsoll::types::NodeId;
-use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bank::continue_bank;
 use crate::configuration::remove_later_keys;
-use crate::fixture::{Kind, TRANSACTIONS, command, output_of};
+use crate::fixture::{Kind, SAVED_TRANSACTIONS, TRANSACTIONS, command, terminate};
+use crate::levels::hold;
 use crate::support::{KillOnDrop, wait_for};
-use crate::{release_directory, release_version, today};
+use crate::{release_directory, today};
 
 const NODE: NodeId = NodeId(1);
 
-/// The takeover saves a checkpoint only when the log fills, so the example pads its records to this length.
-pub(crate) const PADDED_BYTES: &str = "12000";
-
-/// A first run of the example ends after this many transactions and a checkpoint. Only the log has the later ones.
-pub(crate) const FIRST_TRANSACTIONS: u64 = 1000;
-
-/// Waits until the first node has a complete checkpoint.
-pub(crate) fn await_checkpoint(cluster: &Cluster) {
-    let checkpoints = cluster.config(NODE).data_dir.join("checkpoints");
-    wait_for("the engine saves a checkpoint", || {
-        let mut entries = fs::read_dir(&checkpoints).into_iter().flatten().flatten();
-        entries.any(|entry| entry.file_name().to_str().unwrap().parse::<u64>().is_ok())
-    });
+/// A process of the release's example `engine`, or of `teller`.
+pub(crate) struct ReleaseEngine {
+    pub(crate) process: KillOnDrop,
+    output: PathBuf,
 }
 
-/// Prepares the release's C++ example, on the release's library.
-pub(crate) fn release_engine() -> Command {
-    let mut engine = Command::new(release_directory().join("engine"));
-    engine.env("LD_LIBRARY_PATH", release_directory().join("lib")).stdin(Stdio::null());
-    engine
+impl ReleaseEngine {
+    /// Starts the example beside the first node. It pads its records to `record_bytes`.
+    pub(crate) fn example(cluster: &Cluster, transactions: u64, record_bytes: usize) -> ReleaseEngine {
+        let mut command = Command::new(release_directory().join("engine"));
+        command.arg("--connect").arg(cluster.config_path(NODE));
+        ReleaseEngine::start(cluster, NODE, command.arg(transactions.to_string()).arg(record_bytes.to_string()))
+    }
+
+    /// Starts `teller` beside a node, with the arguments after its configuration.
+    pub(crate) fn teller(cluster: &Cluster, node: NodeId, arguments: &[&str]) -> ReleaseEngine {
+        let mut command = Command::new(release_directory().join("teller"));
+        ReleaseEngine::start(cluster, node, command.arg(cluster.config_path(node)).args(arguments))
+    }
+
+    fn start(cluster: &Cluster, node: NodeId, command: &mut Command) -> ReleaseEngine {
+        let output = cluster.directory().join(format!("engine-{node}.log"));
+        let file = File::create(&output).unwrap();
+        command.env("LD_LIBRARY_PATH", release_directory().join("lib")).stdin(Stdio::null());
+        let process = command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
+        ReleaseEngine { process: KillOnDrop(process), output }
+    }
+
+    pub(crate) fn printed(&self) -> String {
+        fs::read_to_string(&self.output).unwrap()
+    }
+
+    /// Returns the rest of each whole line that begins with this word. Fails if the engine has ended.
+    pub(crate) fn lines(&mut self, word: &str) -> Vec<String> {
+        assert_eq!(self.process.try_wait().unwrap(), None, "{:?}", self.printed().lines().last());
+        lines_after(&self.printed(), word)
+    }
+
+    /// Waits until the example has all its transactions.
+    pub(crate) fn await_done(&mut self) {
+        wait_for("the engine has all transactions", || !self.lines("done:").is_empty());
+    }
+
+    /// Stops the engine, and returns its output without the library's log lines.
+    pub(crate) fn stop(mut self) -> String {
+        let mapped = fs::read_to_string(format!("/proc/{}/maps", self.process.id())).unwrap();
+        let library = release_directory().join("lib/libplimsoll.so").canonicalize().unwrap();
+        assert!(mapped.contains(library.to_str().unwrap()), "the engine runs on another library:\n{mapped}");
+        assert_eq!(terminate(&mut self.process), Some(0), "{:?}", self.printed().lines().last());
+        self.printed().split_inclusive('\n').filter(|line| !line.starts_with("plimsoll: ")).collect()
+    }
 }
 
-/// Runs the example beside the node until it has this many transactions and a checkpoint. Returns its output.
-fn run_beside_node(cluster: &Cluster, transactions: u64) -> String {
-    let output = cluster.directory().join("engine.log");
-    let file = File::create(&output).unwrap();
-    let printed = || fs::read_to_string(&output).unwrap();
-    let mut command = release_engine();
-    command.arg("--connect").arg(cluster.config_path(NODE)).args([&transactions.to_string(), PADDED_BYTES]);
-    let mut engine = KillOnDrop(command.stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap());
-    wait_for("the engine has all transactions", || {
-        assert_eq!(engine.try_wait().unwrap(), None, "{}{}", printed(), cluster.all_log_tails());
-        printed().contains("done:")
-    });
-    await_checkpoint(cluster);
-    let mapped = fs::read_to_string(format!("/proc/{}/maps", engine.id())).unwrap();
-    let library = release_directory().join("lib/libplimsoll.so").canonicalize().unwrap();
-    assert!(mapped.contains(library.to_str().unwrap()), "the engine runs on another library:\n{mapped}");
-    kill_process(Pid::from_child(&engine), Signal::TERM).unwrap();
-    assert_eq!(engine.wait().unwrap().code(), Some(0), "{}", printed());
-    printed()
+/// Returns the rest of each whole line of a text that begins with this word.
+pub(crate) fn lines_after(text: &str, word: &str) -> Vec<String> {
+    let lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    lines.filter_map(|line| line.strip_prefix(word)?.strip_prefix(' ')).map(str::to_owned).collect()
+}
+
+/// Lets every engine save a checkpoint.
+pub(crate) fn save_checkpoints(cluster: &Cluster) {
+    wait_for("the engines save", || command(cluster, "checkpoint").output().unwrap().status.success());
+}
+
+/// Runs the example until it has [`SAVED_TRANSACTIONS`] and a checkpoint of them. Returns its output.
+pub(crate) fn begin_bank(cluster: &Cluster, record_bytes: usize) -> String {
+    let mut engine = ReleaseEngine::example(cluster, SAVED_TRANSACTIONS, record_bytes);
+    engine.await_done();
+    save_checkpoints(cluster);
+    engine.stop()
+}
+
+/// Runs the example until it has this many transactions. Returns its output.
+pub(crate) fn run_bank(cluster: &Cluster, transactions: u64) -> String {
+    let mut engine = ReleaseEngine::example(cluster, transactions, 0);
+    engine.await_done();
+    engine.stop()
 }
 
 #[test]
 fn engines_of_the_release_and_of_today_continue_each_other() {
-    let example = fs::read_to_string(release_directory().join("source/examples/cpp/engine.cpp")).unwrap();
-    if !example.contains("--connect") {
-        return println!("the release's example always embeds its node");
+    for kind in [Kind::Engine, Kind::Bundles] {
+        let mut cluster = kind.cluster(&crate::earlier(), "engines");
+        remove_later_keys(&cluster);
+        cluster.start_all().unwrap();
+        cluster.await_leaders().unwrap();
+        hold(&cluster, NODE);
+        cluster.kill(NODE).unwrap();
+        cluster.set_program(today());
+        cluster.start_all().unwrap();
+        cluster.await_leaders().unwrap();
+        let printed = begin_bank(&cluster, 0);
+        assert!(printed.starts_with("leads from transaction 1\n"), "{printed}");
+        let printed = run_bank(&cluster, TRANSACTIONS);
+        assert!(printed.contains("done: 55650 55756 "), "{printed}");
+
+        assert_eq!(continue_bank(cluster.config(NODE).takeover_options().unwrap()), SAVED_TRANSACTIONS);
+
+        let printed = run_bank(&cluster, TRANSACTIONS + 3);
+        let expected =
+            format!("loaded {} transactions\nleads from transaction {}\n", TRANSACTIONS + 1, TRANSACTIONS + 3);
+        assert!(printed.starts_with(&expected), "{printed}");
     }
-    let mut cluster = Kind::Engine.cluster(today(), "engines");
-    let socket = cluster.directory().join("engine.socket");
-    cluster.reconfigure(NODE, |config| config.engine.socket = Some(socket)).unwrap();
-    remove_later_keys(&cluster);
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    output_of(&mut command(&cluster, &format!("way-back hold {}", release_version())));
-    cluster.kill(NODE).unwrap();
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    let printed = run_beside_node(&cluster, FIRST_TRANSACTIONS);
-    assert!(printed.starts_with("leads from transaction 1\n"), "{printed}");
-    let printed = run_beside_node(&cluster, TRANSACTIONS);
-    assert!(printed.contains("done: 55650 55756 "), "{printed}");
-
-    continue_bank(cluster.config(NODE).takeover_options().unwrap());
-
-    let printed = run_beside_node(&cluster, TRANSACTIONS + 3);
-    let expected = format!("loaded {} transactions\nleads from transaction {}\n", TRANSACTIONS + 1, TRANSACTIONS + 3);
-    assert!(printed.starts_with(&expected), "{printed}");
 }

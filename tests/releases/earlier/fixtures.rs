@@ -1,7 +1,7 @@
-//! Writes the fixtures of a release with its own command and library: `tests/releases/run fixtures`.
+//! Writes the fixtures of the release with its own command and library: `tests/releases/run fixtures`.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use plimsoll::client::Client;
 use plimsoll::config::DevicePaths;
@@ -9,38 +9,50 @@ use plimsoll::local::Cluster;
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::Signal;
 
+use crate::bank::tables;
 use crate::configuration::remove_later_keys;
-use crate::engines::{FIRST_TRANSACTIONS, PADDED_BYTES, await_checkpoint, release_engine};
+use crate::engines::{ReleaseEngine, begin_bank, run_bank, save_checkpoints};
 use crate::fixture::{
-    DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES, WRITER_RECORDS, command,
-    first_segment, output_of, record_line,
+    COUNTED_TRANSACTIONS, DAMAGED_LINES, DEVICE_MIB, GROUP_OFFSET, Kind, LONG_VALUE_BYTES, TRANSACTIONS, VALUES,
+    WRITER_RECORDS, command, first_segment, follow_into_series, output_of, record_line, transactions_of_series,
 };
 use crate::kafka::{self, retry};
 use crate::loop_device::LoopDevice;
-use crate::support::{KillOnDrop, PATIENCE, wait_for};
-use crate::{earlier, release, release_directory, release_has};
+use crate::support::{PATIENCE, wait_for};
+use crate::{OLDEST_RELEASE, earlier, release};
 
 const NODE: NodeId = NodeId(1);
 
-/// Each kind of fixture, with the subcommand that a release needs for it.
-const KINDS: [(Kind, &str); 12] = [
-    (Kind::Records, "append"),
-    (Kind::Device, "append"),
-    (Kind::Wrapped, "release"),
-    (Kind::Engine, "backup"),
-    (Kind::Machine, "kv"),
-    (Kind::Kafka, "backup"),
-    (Kind::Rewritten, "kv store"),
-    (Kind::Stored, "kv store"),
-    (Kind::Journal, "kv store"),
-    (Kind::Writers, "append --resume"),
-    (Kind::Patched, "append --resume"),
-    (Kind::Damaged, "append --resume"),
+const KINDS: [Kind; 21] = [
+    Kind::Records,
+    Kind::Device,
+    Kind::Wrapped,
+    Kind::Engine,
+    Kind::Machine,
+    Kind::Kafka,
+    Kind::Rewritten,
+    Kind::Stored,
+    Kind::Journal,
+    Kind::Writers,
+    Kind::Patched,
+    Kind::Damaged,
+    Kind::Bundles,
+    Kind::Charters,
+    Kind::Held,
+    Kind::Restored,
+    Kind::Imported,
+    Kind::Diverged,
+    Kind::Upgraded,
+    Kind::Outdated,
+    Kind::Refused,
 ];
+
+/// With records of this length, the engine's first transactions are longer than its log.
+const WRAPPING_BYTES: usize = 36_000;
 
 #[test]
 fn write() {
-    for (kind, _) in KINDS.into_iter().filter(|(_, subcommand)| release_has(subcommand)) {
+    for kind in KINDS {
         // Stored data of a release never changes.
         if !kind.archive(&release()).exists() {
             write_fixture(kind);
@@ -50,62 +62,136 @@ fn write() {
 
 fn write_fixture(kind: Kind) {
     let device = (kind == Kind::Device).then(|| LoopDevice::attach(DEVICE_MIB, 512).expect("this needs root"));
-    let mut cluster = kind.cluster(&earlier(), "fixture");
+    let mut cluster = match kind {
+        Kind::Upgraded => kind.unpack(&earlier(), &Kind::Records.archive(OLDEST_RELEASE), "fixture"),
+        Kind::Restored | Kind::Refused => kind.cluster(&earlier(), "source"),
+        _ => kind.cluster(&earlier(), "fixture"),
+    };
     let paths = DevicePaths(device.iter().map(|device| device.path().to_owned()).collect());
     cluster.reconfigure(NODE, |config| config.log.device = paths).unwrap();
     remove_later_keys(&cluster);
-    if kind == Kind::Engine {
-        run_engine(&cluster);
-        // Without its engine, the cluster is not well.
-        cluster.start_all().unwrap();
-        cluster.await_leaders().unwrap();
-    } else {
-        restart(&mut cluster);
-    }
-    match kind {
-        Kind::Records | Kind::Device => append_in_two_terms(&mut cluster),
-        Kind::Wrapped => append(&cluster, 0, 44 << 20, 200_000),
-        Kind::Engine => {}
-        Kind::Machine => write_values(&cluster),
-        Kind::Kafka => use_gateway(&mut cluster),
-        Kind::Rewritten => write_quiet_shard(&mut cluster),
-        Kind::Stored => store_values(&cluster),
-        Kind::Journal => reuse_topic(&mut cluster),
-        Kind::Writers => use_writers(&cluster),
-        Kind::Patched => lose_sector(&mut cluster),
-        Kind::Damaged => {
-            lose_entry(&mut cluster);
-            return pack(&cluster, kind);
+    fill(&mut cluster, kind);
+    if !matches!(kind, Kind::Damaged | Kind::Imported) {
+        if !matches!(kind, Kind::Device | Kind::Machine | Kind::Held | Kind::Diverged | Kind::Upgraded | Kind::Outdated)
+        {
+            output_of(&mut command(&cluster, "backup backup"));
         }
+        list_records(&cluster);
     }
-    if release_has("backup") && !matches!(kind, Kind::Device | Kind::Machine) {
-        output_of(&mut command(&cluster, "backup backup"));
-    }
-    list_records(&cluster);
-    if kind == Kind::Patched {
+    if matches!(kind, Kind::Patched | Kind::Charters) {
         stop(&mut cluster);
     }
     kill(&mut cluster);
+    if matches!(kind, Kind::Restored | Kind::Refused) {
+        restore(&mut cluster, kind);
+    }
     if let Some(device) = &device {
         fs::write(cluster.directory().join("device"), fs::read(device.path()).unwrap()).unwrap();
     }
     pack(&cluster, kind);
 }
 
-/// Runs the release's C++ example on the release's library.
-fn run_engine(cluster: &Cluster) {
-    let mut engine = release_engine();
-    engine.arg(cluster.config_path(NODE)).arg(TRANSACTIONS.to_string());
-    if release_directory().join("source/include/plimsoll/takeover.hpp").exists() {
-        engine.arg(PADDED_BYTES);
-        let mut first = release_engine();
-        first.arg(cluster.config_path(NODE)).args([&FIRST_TRANSACTIONS.to_string(), PADDED_BYTES]);
-        let mut first = KillOnDrop(first.stdin(Stdio::piped()).spawn().unwrap());
-        await_checkpoint(cluster);
-        // The wait closes the engine's input.
-        assert!(first.wait().unwrap().success());
+/// Starts the nodes, and gives them their content.
+fn fill(cluster: &mut Cluster, kind: Kind) {
+    if kind == Kind::Imported {
+        return import(cluster);
     }
-    output_of(&mut engine);
+    restart(cluster);
+    match kind {
+        Kind::Records | Kind::Device => append_in_two_terms(cluster),
+        Kind::Wrapped => append(cluster, 0, 44 << 20, 200_000),
+        Kind::Engine => {
+            begin_bank(cluster, 0);
+            run_bank(cluster, TRANSACTIONS);
+        }
+        Kind::Machine => write_values(cluster),
+        Kind::Kafka => use_gateway(cluster),
+        Kind::Rewritten => write_quiet_shard(cluster),
+        Kind::Stored => store_values(cluster),
+        Kind::Journal => reuse_topic(cluster),
+        Kind::Writers => use_writers(cluster),
+        Kind::Patched => lose_sector(cluster),
+        Kind::Damaged => lose_entry(cluster),
+        Kind::Bundles => write_bundles(cluster),
+        Kind::Charters | Kind::Restored => write_charters(cluster),
+        Kind::Held => {
+            output_of(&mut command(cluster, "way-back hold 0.1.2"));
+            restart(cluster);
+            append(cluster, 0, 1000, 37);
+        }
+        Kind::Diverged => diverge(cluster),
+        Kind::Outdated => start_older_copy(cluster),
+        Kind::Upgraded | Kind::Refused => append(cluster, 0, 1000, 37),
+        Kind::Imported => unreachable!("an imported node does not start"),
+    }
+}
+
+/// The continuous backup begins with the checkpoint, and its steps have the later transactions.
+fn write_bundles(cluster: &Cluster) {
+    begin_bank(cluster, WRAPPING_BYTES);
+    follow_into_series(cluster, || drop(run_bank(cluster, TRANSACTIONS)));
+    fs::write(cluster.directory().join("transactions"), transactions_of_series(cluster)).unwrap();
+}
+
+fn write_charters(cluster: &Cluster) {
+    output_of(&mut command(cluster, "charter --timeout 60 --shard 1 --reclaim oldest --force"));
+    append(cluster, 1, 100, 10);
+    write_lines(cluster, 2);
+    append(cluster, 0, 20_000, 100);
+    append(cluster, 0, 100, 10);
+}
+
+/// Replaces the node's directory by a restore of its backup, which may be refused.
+fn restore(cluster: &mut Cluster, kind: Kind) {
+    fs::remove_dir_all(&cluster.config(NODE).data_dir).unwrap();
+    cluster.reconfigure(NODE, |config| "fixture".clone_into(&mut config.cluster)).unwrap();
+    remove_later_keys(cluster);
+    if kind == Kind::Refused {
+        let refused = command(cluster, "restore backup --through 9/9").output().unwrap();
+        return assert!(!refused.status.success());
+    }
+    output_of(&mut command(cluster, "restore backup"));
+    fs::remove_dir_all(cluster.directory().join("backup")).unwrap();
+}
+
+/// Node 3 starts on a copy of its directory from before two restarts.
+fn start_older_copy(cluster: &mut Cluster) {
+    let node = NodeId(3);
+    let directory = cluster.config(node).data_dir.clone();
+    let copy = cluster.directory().join("copy");
+    kill(cluster);
+    output_of(Command::new("cp").arg("--archive").arg(&directory).arg(&copy));
+    for _ in 0..2 {
+        restart(cluster);
+        append(cluster, 0, 1000, 37);
+    }
+    cluster.kill(node).unwrap();
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(copy, &directory).unwrap();
+    cluster.start(node).unwrap();
+    wait_for("the mark", || directory.join("older-copy").exists());
+}
+
+fn import(cluster: &Cluster) {
+    let database = cluster.directory().join("input");
+    fs::create_dir(&database).unwrap();
+    fs::write(database.join("tables"), tables(TRANSACTIONS)).unwrap();
+    output_of(&mut command(cluster, "import input"));
+}
+
+/// Node 2 gets a resync. The engine of node 3 then returns with a wrong digest.
+fn diverge(cluster: &Cluster) {
+    let total = COUNTED_TRANSACTIONS.to_string();
+    let mut tellers = [1, 2, 3].map(|node| ReleaseEngine::teller(cluster, NodeId(node), &[&total]));
+    for teller in &mut tellers {
+        wait_for("all transactions", || teller.lines("applied").len() as u64 == COUNTED_TRANSACTIONS);
+    }
+    save_checkpoints(cluster);
+    wait_for("the resync", || command(cluster, "resync --node 2").output().unwrap().status.success());
+    let [_first, _second, third] = tellers;
+    third.stop();
+    let _wrong = ReleaseEngine::teller(cluster, NodeId(3), &[&total, "wrong"]);
+    wait_for("the mark", || cluster.config(NodeId(3)).checkpoints().join("diverged").exists());
 }
 
 fn kill(cluster: &mut Cluster) {
@@ -144,7 +230,7 @@ fn append_in_two_terms(cluster: &mut Cluster) {
         append(cluster, shard, 1000, 37);
     }
     restart(cluster);
-    if cluster.ids().len() == 3 && release_has("members") {
+    if cluster.ids().len() == 3 {
         output_of(&mut command(cluster, "members set 1 2"));
         output_of(&mut command(cluster, "members set 1 2 3"));
     }
@@ -215,12 +301,17 @@ fn use_gateway(cluster: &mut Cluster) {
     retry(cluster, |it| it.commit("audit", (&member, generation), GROUP_OFFSET, "a note")).unwrap();
 }
 
-/// Shards 1 and 2 get a writer each. The log then drops the entries of shard 2, and rewrites the entries of shard 1.
-fn use_writers(cluster: &Cluster) {
+/// Appends [`WRITER_RECORDS`] lines as the shard's writer.
+fn write_lines(cluster: &Cluster, shard: u32) {
     let lines: String = (1..=WRITER_RECORDS).map(|number| format!("{number}\n")).collect();
     fs::write(cluster.directory().join("input"), lines).unwrap();
+    output_of(&mut command(cluster, &format!("append --resume --input input --timeout 60 --shard {shard}")));
+}
+
+/// Shards 1 and 2 get a writer each. The log then drops the entries of shard 2, and rewrites the entries of shard 1.
+fn use_writers(cluster: &Cluster) {
     for shard in [1, 2] {
-        output_of(&mut command(cluster, &format!("append --resume --input input --timeout 60 --shard {shard}")));
+        write_lines(cluster, shard);
     }
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let commit = client.status(NODE, ShardId(2), PATIENCE).unwrap().commit;
@@ -279,6 +370,7 @@ fn pack(cluster: &Cluster, kind: Kind) {
     let mut tar = Command::new("tar");
     tar.args(["--create", "--sparse", "--hole-detection=raw", "--use-compress-program=gzip -9n", "--sort=name"]);
     tar.args(["--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"]);
-    tar.args(["--exclude=./node-?.toml", "--exclude=./node-?.log", "--exclude=./input"]);
+    tar.args(["--exclude=./node-?.toml", "--exclude=./node-?.socket", "--exclude=./input"]);
+    tar.args(["--no-wildcards-match-slash", "--exclude=./*.log"]);
     output_of(tar.arg("--file").arg(archive).arg(".").current_dir(cluster.directory()));
 }

@@ -1,9 +1,10 @@
 //! Every subcommand, flag and named value in the release's help is still accepted. Today's help may hide it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::{assert_none_lost, earlier, release_has, today};
+use crate::{assert_removals_are_listed, earlier, today};
 
 /// Arguments that no help lists.
 const HIDDEN: [&str; 2] = ["manual", "node --with-parent"];
@@ -62,20 +63,20 @@ fn verdict(program: &Path, arguments: &str) -> Verdict {
 
 #[test]
 fn commands_and_flags_remain() {
-    let mut uses: Vec<String> = HIDDEN.into_iter().filter(|hidden| release_has(hidden)).map(str::to_owned).collect();
+    let mut uses = Vec::from(HIDDEN.map(str::to_owned));
     collect_uses("", &mut uses);
     assert!(uses.len() > 80, "only {} uses were found", uses.len());
-    let mut lost = Vec::new();
+    let mut lost = BTreeSet::new();
     for arguments in uses {
         let (before, now) = (verdict(&earlier(), &arguments), verdict(today(), &arguments));
         assert_ne!(before, Verdict::Rejected, "the help was misread: {arguments}");
         if now != before && now != Verdict::Accepted {
-            lost.push(format!("plimsoll {arguments}: was {before:?}, is {now:?}"));
+            lost.insert(arguments);
         }
     }
     let bench = parse(today(), BENCH, "--help");
-    if release_has(BENCH) && String::from_utf8_lossy(&bench.stderr).contains("unrecognized subcommand") {
-        lost.push(format!("plimsoll {BENCH}"));
+    if String::from_utf8_lossy(&bench.stderr).contains("unrecognized subcommand") {
+        lost.insert(BENCH.to_owned());
     }
-    assert_none_lost(&lost);
+    assert_removals_are_listed("command", &lost);
 }

@@ -7,7 +7,8 @@ use plimsoll::local::relax_timeouts;
 
 use crate::fixture::LONG_VALUE_BYTES;
 use crate::kafka::*;
-use crate::{cluster, earlier, release_has, release_stores_states, today};
+use crate::levels::hold;
+use crate::{cluster, earlier, today};
 
 /// The shards of the topic `orders` and of the catalog.
 const SHARDS: [ShardId; 2] = [ShardId(6), ShardId(7)];
@@ -49,15 +50,8 @@ fn serve_from(cluster: &Cluster, node: u32, written: &mut i32) -> Connection {
     client
 }
 
-/// Today's gateway refuses the changes that the release cannot read.
-fn assert_version_2_waits(client: &mut Connection, written: i32) {
-    assert_eq!(client.delete_topic("orders"), Err(ResponseError::PolicyViolation));
-    let long = batch(written..written + 1, LONG_VALUE_BYTES);
-    assert_eq!(client.produce("orders", long), Err(ResponseError::MessageTooLarge));
-}
-
 /// Today's gateway deletes `orders` and creates it again with a long batch, which the release must serve next.
-fn use_version_2(cluster: &Cluster, client: &mut Connection, written: &mut i32) {
+fn reuse_topic(cluster: &Cluster, client: &mut Connection, written: &mut i32) {
     assert_eq!(client.delete_topic("orders"), Ok(()));
     assert_eq!(client.create_topic("orders", 1, ("retention.ms", "60000")), Ok(()));
     assert_eq!(retry(cluster, |it| it.produce("orders", batch(0..1, LONG_VALUE_BYTES))), Ok(0));
@@ -67,9 +61,6 @@ fn use_version_2(cluster: &Cluster, client: &mut Connection, written: &mut i32) 
 
 #[test]
 fn gateways_serve_during_an_upgrade_and_on_the_way_back() {
-    if !release_has("backup") {
-        return println!("the release has no gateway");
-    }
     let mut cluster = cluster(&earlier(), &ClusterOptions { tune: relax_timeouts, ..shape(3) });
     restart(&mut cluster);
     create_topic(&cluster, "orders", 1);
@@ -81,17 +72,14 @@ fn gateways_serve_during_an_upgrade_and_on_the_way_back() {
         assert_eq!(client.metadata("orders").brokers.len(), 3);
         assert_eq!(client.create_topic(&format!("of-{node}"), 1, ("segment.ms", "5")), Ok(()));
         assert_eq!(client.alter("orders", "retention.ms", Some("60000")), Ok(()));
-        if release_stores_states() {
-            use_version_2(&cluster, &mut client, &mut written);
-        } else {
-            assert_version_2_waits(&mut client, written);
-        }
+        reuse_topic(&cluster, &mut client, &mut written);
         let mut old = serve_from(&cluster, 3, &mut written);
         assert_eq!(
             old.create_topic(&format!("of-{node}"), 1, ("retention.ms", "0")),
             Err(ResponseError::TopicAlreadyExists)
         );
     }
+    hold(&cluster, NodeId(3));
     for program in [today(), &earlier(), today()] {
         install(&mut cluster, 3, program);
         serve_from(&cluster, 3, &mut written);
@@ -101,9 +89,6 @@ fn gateways_serve_during_an_upgrade_and_on_the_way_back() {
 
 #[test]
 fn upgrade_revives_no_retention_that_all_files_have_shortened() {
-    if !release_has("wait") {
-        return println!("the release's gateways do not state their settings");
-    }
     let mut cluster = cluster(&earlier(), &shape(3));
     for retention_ms in [3_600_000, 1000] {
         for node in cluster.ids() {

@@ -9,7 +9,7 @@ use plimsoll::types::{Index, NodeId, ShardId};
 
 use crate::fixture::output_of;
 use crate::support::PATIENCE;
-use crate::{cluster, earlier, release_has, release_stores_states, today};
+use crate::{cluster, earlier, today};
 
 fn run(program: &Path, cluster: &Cluster, arguments: &str) -> String {
     let mut command = Command::new(program);
@@ -17,12 +17,9 @@ fn run(program: &Path, cluster: &Cluster, arguments: &str) -> String {
     output_of(command.current_dir(cluster.directory()))
 }
 
-/// Today's command stores its state only under a leader that supports states. The release prints no part of it.
+/// `read` prints no part of a stored state.
 #[test]
 fn both_commands_share_a_store() {
-    if !release_has("kv") {
-        return;
-    }
     let shape = ClusterOptions { nodes: 1, segment_mib: 8, tune: relax_timeouts, ..ClusterOptions::default() };
     let (earlier, mut cluster) = (earlier(), cluster(&earlier(), &shape));
     for (round, node) in [earlier.as_path(), today()].into_iter().enumerate() {
@@ -35,8 +32,7 @@ fn both_commands_share_a_store() {
         assert_eq!(run(&earlier, &cluster, "kv get door --state file"), "shut\n");
         assert_eq!(run(&earlier, &cluster, "read --output hex").lines().count(), 3 * (round + 1));
         let mut client = Client::connect(cluster.client_options()).unwrap();
-        let has_state = client.releases_state(ShardId(0), Index(u64::MAX), PATIENCE).unwrap();
-        assert_eq!(has_state, node == today() || release_stores_states());
+        assert!(client.releases_state(ShardId(0), Index(u64::MAX), PATIENCE).unwrap());
         cluster.kill(NodeId(1)).unwrap();
     }
 }

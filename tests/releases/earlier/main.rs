@@ -1,13 +1,9 @@
-//! Tests that run the command of an earlier release beside today's. `tests/releases/run` builds that command, and runs
-//! these tests once for each release.
+//! Tests that run the command of the last release beside today's. `tests/releases/run` builds that command.
 
 #![allow(clippy::unwrap_used)]
 
 #[path = "../bank.rs"]
 mod bank;
-#[path = "../../engine/bundles/ring.rs"]
-mod bundle_ring;
-mod bundles;
 mod configuration;
 mod engines;
 #[path = "../fixture.rs"]
@@ -21,6 +17,7 @@ mod kafka;
 #[allow(dead_code, reason = "the tests of clusters use the rest")]
 #[path = "../../cluster/ledger.rs"]
 mod ledger;
+mod levels;
 #[path = "../../loop_device/mod.rs"]
 mod loop_device;
 mod machines;
@@ -29,17 +26,25 @@ mod operator;
 mod reports;
 #[path = "../../support/mod.rs"]
 mod support;
+#[path = "../teller.rs"]
+mod teller;
 mod upgrades;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use plimsoll::local::{Cluster, ClusterOptions};
 
 use crate::support::cluster_dir;
 
-/// Environment variable with the directory in which `tests/releases/run` has built a release.
+/// Environment variable with the directory in which `tests/releases/run` has built the release.
 const RELEASE_VARIABLE: &str = "PLIMSOLL_RELEASE";
+
+/// The version of the release, which is also the name of its level.
+const RELEASE_VERSION: &str = "0.1.3";
+
+/// The revision of the first release.
+const OLDEST_RELEASE: &str = "55a4f9f";
 
 fn release_directory() -> PathBuf {
     std::env::var_os(RELEASE_VARIABLE).expect("no release is named; run tests/releases/run").into()
@@ -55,30 +60,9 @@ fn earlier() -> PathBuf {
     release_directory().join("debug/plimsoll")
 }
 
-/// The version of the release, such as `0.1.2`.
-fn release_version() -> String {
-    let printed = fixture::output_of(Command::new(earlier()).arg("--version"));
-    printed.split([' ', '+']).nth(1).unwrap().to_owned()
-}
-
 /// Today's command.
 fn today() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_plimsoll"))
-}
-
-/// Whether the release accepts a subcommand with these flags.
-fn release_has(arguments: &str) -> bool {
-    Command::new(earlier()).args(arguments.split(' ')).arg("--help").output().unwrap().status.success()
-}
-
-/// Whether the release stores states in shards. Log format 3 and version 2 of the gateway's records came with them.
-fn release_stores_states() -> bool {
-    release_has("kv store")
-}
-
-/// Whether the release has writers. Log format 4, patches, the closing file and stand-ins came with them.
-fn release_has_writers() -> bool {
-    release_has("append --resume")
 }
 
 /// Creates a cluster with configurations that a user of the release could have written. Starts no node.
@@ -88,7 +72,29 @@ fn cluster(program: &Path, options: &ClusterOptions) -> Cluster {
     cluster
 }
 
+/// Returns the names of one kind that `removed.txt` lists.
+fn removed(kind: &str) -> BTreeSet<String> {
+    let lines = include_str!("../removed.txt").lines();
+    lines.filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')).map(str::to_owned).collect()
+}
+
+/// Checks that `removed.txt` lists exactly these names of one kind, which the release has and today's command lacks.
 #[track_caller]
-fn assert_none_lost(lost: &[String]) {
-    assert!(lost.is_empty(), "release {} has these, and today's command lacks them:\n{}", release(), lost.join("\n"));
+fn assert_removals_are_listed(kind: &str, lost: &BTreeSet<String>) {
+    let listed = removed(kind);
+    let unlisted = Vec::from_iter(lost.difference(&listed));
+    assert!(
+        unlisted.is_empty(),
+        "these names are gone or changed, and removed.txt lacks them as `{kind}`: {unlisted:#?}"
+    );
+    let stale = Vec::from_iter(listed.difference(lost));
+    assert!(stale.is_empty(), "removed.txt lists these names as `{kind}`, but they are not gone: {stale:#?}");
+}
+
+#[test]
+fn each_removal_has_a_kind_that_is_checked() {
+    for line in include_str!("../removed.txt").lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let kind = line.split_once(' ').map_or("", |(kind, _)| kind);
+        assert!(["rust", "c", "command", "key", "metric", "json", "route"].contains(&kind), "{line}");
+    }
 }

@@ -15,13 +15,14 @@ use serde_json::Value;
 use crate::fixture::{command, output_of};
 use crate::kafka::CROWDED_PATIENCE;
 use crate::support::wait_for;
-use crate::{assert_none_lost, cluster, earlier, release_has, today};
+use crate::{assert_removals_are_listed, cluster, earlier, release_directory, removed, today};
 
-/// Routes of all releases.
 const ROUTES: [&str; 6] = ["/", "/overview.json", "/metrics", "/health", "/health/live", "/health/ready"];
 
-/// Commands of all releases that report on a cluster.
+/// Commands that report on a cluster.
 const REPORTS: [&str; 3] = ["status --json", "members list --json", "doctor --json"];
+
+const DEMO: &str = "demo --json";
 
 /// Starts a cluster with an engine, a gateway and two links.
 fn start(program: &Path) -> Cluster {
@@ -36,7 +37,7 @@ fn start(program: &Path) -> Cluster {
     cluster.start_all().unwrap();
     wait_for("all is well", || command(&cluster, "status").output().unwrap().status.success());
     // A node begins its overview at the first request.
-    wait_for("the overview lists the nodes", || get(&cluster, "/overview.json").is_none_or(|it| it.contains("[{")));
+    wait_for("the overview lists the nodes", || get(&cluster, "/overview.json").is_some_and(|it| it.contains("[{")));
     cluster
 }
 
@@ -88,7 +89,7 @@ fn lost_fields(path: &str, before: &Value, now: &Value) -> Vec<String> {
         }
         (Value::Null, _) | (_, Value::Null) => Vec::new(),
         _ if std::mem::discriminant(before) == std::mem::discriminant(now) => Vec::new(),
-        _ => vec![format!("{path}: was {before}, is {now}")],
+        _ => vec![path.to_owned()],
     }
 }
 
@@ -97,7 +98,7 @@ fn lost_json(name: &str, before: &str, now: &str) -> Vec<String> {
     let before: Value = serde_json::from_str(before).unwrap_or_else(|error| panic!("{name}: {error}: {before}"));
     match serde_json::from_str(now) {
         Ok(now) => lost_fields(&format!("{name} "), &before, &now),
-        Err(error) => vec![format!("{name}: {error}: {now}")],
+        Err(_) => vec![name.to_owned()],
     }
 }
 
@@ -106,48 +107,89 @@ fn report(cluster: &Cluster, arguments: &str) -> String {
     String::from_utf8(command(cluster, arguments).output().unwrap().stdout).unwrap()
 }
 
-/// Compares today's answer for a route or report with the release's.
-fn lost_in(cluster: &Cluster, name: &str, before: &str) -> Vec<String> {
-    let now = if name.starts_with('/') { get(cluster, name) } else { Some(report(cluster, name)) };
-    match now {
-        None => vec![format!("route {name}")],
-        Some(now) if name == "/metrics" => metrics(before).difference(&metrics(&now)).cloned().collect(),
-        Some(now) if name.ends_with("json") || before.starts_with('{') => lost_json(name, before, &now),
-        Some(_) => Vec::new(),
+/// Returns the names of metrics in a source tree. They include those of TLS, RDMA and DPDK, which no node here reports.
+fn metric_names(tree: &Path) -> BTreeSet<String> {
+    let mut grep = Command::new("grep");
+    grep.args(["-rhoE", r#""plimsoll_[a-z0-9_]+""#, "--include=*.rs", "--exclude=tests*"]);
+    let found = output_of(grep.args(["--exclude-dir=tests", "--exclude-dir=ffi"]).arg(tree.join("src")));
+    found.lines().map(|name| name.trim_matches('"').to_owned()).collect()
+}
+
+/// Returns the metrics that are gone or have another type, and the labels that are gone from the other metrics.
+fn lost_metrics(before: &str, now: &str) -> Vec<String> {
+    let lost = Vec::from_iter(metrics(before).difference(&metrics(now)).cloned());
+    let (declarations, labels): (Vec<_>, Vec<_>) = lost.into_iter().partition(|it| it.contains(' '));
+    let names = Vec::from_iter(declarations.iter().map(|it| it.split(' ').next().unwrap().to_owned()));
+    let remains = |label: &String| !names.iter().any(|name| label.starts_with(name.as_str()));
+    labels.into_iter().filter(remains).chain(names.clone()).collect()
+}
+
+/// The names of the release that today's command lacks.
+#[derive(Clone, Default)]
+struct LostNames {
+    routes: BTreeSet<String>,
+    metrics: BTreeSet<String>,
+    fields: BTreeSet<String>,
+}
+
+impl LostNames {
+    /// Compares today's answer for a route or report with the release's.
+    fn compare(&mut self, cluster: &Cluster, name: &str, before: &str) {
+        let now = if name.starts_with('/') { get(cluster, name) } else { Some(report(cluster, name)) };
+        match now {
+            None => drop(self.routes.insert(name.to_owned())),
+            Some(now) if name == "/metrics" => self.metrics.extend(lost_metrics(before, &now)),
+            Some(now) if name.ends_with("json") || before.starts_with('{') => {
+                self.fields.extend(lost_json(name, before, &now));
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn by_kind(&self) -> [(&'static str, &BTreeSet<String>); 3] {
+        [("route", &self.routes), ("metric", &self.metrics), ("json", &self.fields)]
     }
 }
 
-/// Returns the answer for each route and report that the release has.
+/// Returns the release's answer for each route and report.
 fn answers_of_the_release() -> Vec<(&'static str, String)> {
     let cluster = start(&earlier());
     let page = get(&cluster, "/metrics").unwrap();
     assert!(metrics(&page).len() > 80, "only these metrics were found:\n{page}");
-    let routes = ROUTES.into_iter().filter_map(|route| Some((route, get(&cluster, route)?)));
-    let reports = REPORTS.into_iter().filter(|arguments| release_has(arguments));
-    routes.chain(reports.map(|arguments| (arguments, report(&cluster, arguments)))).collect()
+    let routes = ROUTES.map(|route| (route, get(&cluster, route).unwrap()));
+    routes.into_iter().chain(REPORTS.map(|arguments| (arguments, report(&cluster, arguments)))).collect()
+}
+
+/// Compares the sources' metrics and the demo's report.
+fn lost_without_a_cluster() -> LostNames {
+    let sources = [&release_directory().join("source"), Path::new(env!("CARGO_MANIFEST_DIR"))].map(metric_names);
+    let load = ["--seconds", "1", "--outstanding", "4"];
+    let demos = [&earlier(), today()].map(|it| output_of(Command::new(it).args(DEMO.split(' ')).args(load)));
+    LostNames {
+        routes: BTreeSet::new(),
+        metrics: &sources[0] - &sources[1],
+        fields: BTreeSet::from_iter(lost_json(DEMO, &demos[0], &demos[1])),
+    }
 }
 
 #[test]
 fn routes_metrics_and_json_fields_remain() {
+    let known = lost_without_a_cluster();
     let answers = answers_of_the_release();
     let cluster = start(today());
     // Some metrics appear only after their first measurement.
     let until = Instant::now() + CROWDED_PATIENCE / 4;
     loop {
-        let lost: Vec<_> = answers.iter().flat_map(|(name, before)| lost_in(&cluster, name, before)).collect();
-        if lost.is_empty() || Instant::now() > until {
-            return assert_none_lost(&lost);
+        let mut lost = known.clone();
+        for (name, before) in &answers {
+            lost.compare(&cluster, name, before);
+        }
+        if lost.by_kind().iter().all(|(kind, names)| **names == removed(kind)) || Instant::now() > until {
+            for (kind, names) in lost.by_kind() {
+                assert_removals_are_listed(kind, names);
+            }
+            return;
         }
         std::thread::park_timeout(Duration::from_millis(500));
     }
-}
-
-fn assert_demo_fields_remain(arguments: &str) {
-    let [before, now] = [&earlier(), today()].map(|it| output_of(Command::new(it).args(arguments.split(' '))));
-    assert_none_lost(&lost_json(arguments, &before, &now));
-}
-
-#[test]
-fn json_fields_of_the_demo_remain() {
-    assert_demo_fields_remain("demo --json --seconds 1 --outstanding 4");
 }
