@@ -10,7 +10,8 @@ use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRe
 use super::brake::SubmitAllowance;
 use super::fates::FateBoard;
 use super::latency::SafeLatencies;
-use super::ledger::{ApplierTask, Ledger, lock};
+use super::ledger::{ApplierTask, Ledger};
+use super::locks::lock;
 use super::options::LeadershipOptions;
 use super::port::StreamPort;
 use super::saves::SaveSchedule;

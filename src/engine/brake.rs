@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use super::ledger::Ledger;
 use super::options::LeadershipOptions;
-use crate::types::{NodeId, NodeSet, Stamp, Time};
+use super::submits::SubmitMark;
+use crate::types::{NodeId, NodeSet, Time};
 use crate::wire::engine::EngineProgress;
 
 /// A spare slows nobody if the leader was this many times faster when the spare fell behind.
@@ -25,14 +26,6 @@ const UNLIMITED: u64 = u64::MAX;
 /// The number of records that the engine's threads may submit now.
 #[derive(Debug)]
 pub(crate) struct SubmitAllowance(AtomicU64);
-
-/// The submits of a tenure up to some time.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SubmitMark {
-    pub(super) at: Time,
-    pub(super) last: Stamp,
-    pub(super) records: u64,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct SubmitBrake {

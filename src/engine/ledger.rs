@@ -1,7 +1,7 @@
 //! The state that the parts of a takeover share, and the fate of each submitted record.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::SubmitFate;
 use super::digests::TableAudit;
@@ -98,11 +98,6 @@ pub(crate) struct Ledger {
     verdicts: u64,
     /// The state at the last news.
     told: LedgerView,
-}
-
-/// Locks the state of a takeover, also after a panic.
-pub(crate) fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Ledger {

@@ -38,6 +38,7 @@
 // shortcut.rs    the way of the own records to the applier
 // turns.rs       the order in which engines save
 // ledger.rs      the state that these parts share
+// locks.rs       locks that outlast a panic
 // fates.rs       the fate of each record, the lead and the applied stamp, for readers without a lock
 // news.rs        the changes of the ledger that the program waits for
 // shell/         rings, threads, files and the clock
@@ -59,6 +60,7 @@ mod latency;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
+pub(crate) mod locks;
 pub(crate) mod news;
 pub(crate) mod options;
 pub(crate) mod origins;

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::applier::{Applier, TakeoverState, replayable};
-use super::ledger::{ApplierTask, Ledger, lock};
+use super::ledger::{ApplierTask, Ledger};
+use super::locks::lock;
 use super::port::StreamPort;
 use super::{Engine, TakeoverError};
 use crate::types::Stamp;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::applier::TakeoverState;
 use super::buffer::OwnEntry;
 use super::bundles::{BundleUse, SealedBundle};
-use super::ledger::lock;
+use super::locks::lock;
 use super::port::StreamPort;
 use super::submits::SubmitPath;
 use crate::log::bundle::{Bundle, BundleHead};

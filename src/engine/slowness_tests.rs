@@ -1,8 +1,9 @@
 //! Slow leaders and slow spares, with the default times and a simulated clock.
 
-use super::brake::{SubmitAllowance, SubmitBrake, SubmitMark};
+use super::brake::{SubmitAllowance, SubmitBrake};
 use super::lag::{ApplierSample, LagWatch};
 use super::ledger::{ApplierTask, Ledger};
+use super::submits::SubmitMark;
 use super::tests::options;
 use crate::types::{Epoch, NodeId, Stamp, Time, Timestamp};
 use crate::wire::client::SpareTable;

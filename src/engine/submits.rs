@@ -1,7 +1,6 @@
 //! The one interface between the two ways of an engine's records and the rest of the takeover.
 
 use super::SubmitRefusal;
-use super::brake::SubmitMark;
 use super::bundles::{Bundler, SubmittingThread};
 use super::port::StreamPort;
 use super::streams::StreamSet;
@@ -14,6 +13,14 @@ pub(crate) enum SubmitPath<P: StreamPort> {
     Streams(StreamSet<P>),
     /// The records share the entries of shard 0.
     Bundles(Bundler<P>),
+}
+
+/// The submits of a tenure up to some time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SubmitMark {
+    pub(super) at: Time,
+    pub(super) last: Stamp,
+    pub(super) records: u64,
 }
 
 impl<P: StreamPort> SubmitPath<P> {

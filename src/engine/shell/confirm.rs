@@ -3,7 +3,8 @@
 use core::time::Duration;
 
 use super::{SharedTakeover, Takeover};
-use crate::engine::ledger::{Ledger, lock};
+use crate::engine::ledger::Ledger;
+use crate::engine::locks::lock;
 use crate::types::Stamp;
 
 /// The reason why a read was not confirmed. The tables may lack records that other engines have answered.

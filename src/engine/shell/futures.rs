@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use super::{ConfirmError, ENDED, ReadTicket, Takeover, TakeoverError, TakeoverErrorKind};
 use crate::engine::SubmitFate;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::news::LedgerNews;
 use crate::types::{Epoch, Stamp};
 

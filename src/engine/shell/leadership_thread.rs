@@ -8,7 +8,7 @@ use super::{SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
 use crate::engine::leadership::{Leadership, LeadershipRequest, TakeoverNotice};
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::options::TICK;
 use crate::logging::{Level, log, log_info};
 use crate::types::ShardId;

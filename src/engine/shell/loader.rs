@@ -7,7 +7,7 @@ use super::options::DEFERRED_BYTES_MAX;
 use crate::checkpoint::{Checkpoint, CheckpointStore, Manifest};
 use crate::client::ring::Replica;
 use crate::engine::applier::Applier;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::origins::OriginChoice;
 use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::{Level, log};

@@ -6,7 +6,7 @@ use super::rings::RingPort;
 use super::{ENDED, SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::retaining::RecordWriter;
 use crate::engine::SubmitRefusal;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::streams::{RING_RECORDS_MAX, StreamSet};
 use crate::ring::attach::AttachError;
 use crate::types::{Epoch, ShardId, Stamp, Time};

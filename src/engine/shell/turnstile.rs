@@ -6,7 +6,7 @@ use std::sync::Mutex;
 
 use super::while_busy;
 use crate::engine::SubmitRefusal;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 
 #[derive(Debug, Default)]
 pub(super) struct Turnstile {

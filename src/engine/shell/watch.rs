@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::{MAY_READ_CLOCK, Takeover, TakeoverError, TakeoverErrorKind};
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 
 /// A descriptor for an event loop. It becomes readable when the fate of a record that this takeover has stamped, a
 /// confirmed read, the lead or the failure may have changed. [`Takeover::watch`] creates it.

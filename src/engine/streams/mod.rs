@@ -14,7 +14,7 @@ mod tests;
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, TryLockError};
+use std::sync::{Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
 
@@ -24,7 +24,7 @@ pub(crate) use self::gates::RING_RECORDS_MAX;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
 use super::buffer::{OwnEntry, StreamBuffer};
-use super::ledger::lock;
+use super::locks::{lock, try_lock};
 use super::owned::OwnedRecords;
 use super::port::{CLAIM, RecordLimits, StreamPort};
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
@@ -84,15 +84,6 @@ pub(crate) struct StreamSet<P: StreamPort> {
     /// The number of timestamps that the clock has passed over in the tenure.
     skipped: AtomicU64,
     rounds: CachePadded<NoticeRounds>,
-}
-
-/// Locks a mutex unless another thread holds it. Waiting would cost that thread a system call.
-fn try_lock<T>(mutex: &Mutex<T>) -> Option<MutexGuard<'_, T>> {
-    match mutex.try_lock() {
-        Ok(guard) => Some(guard),
-        Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-        Err(TryLockError::WouldBlock) => None,
-    }
 }
 
 impl<P: StreamPort> StreamSet<P> {

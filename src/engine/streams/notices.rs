@@ -14,8 +14,8 @@
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Mutex, MutexGuard};
 
-use super::{CLAIM, PortEntries, StreamSet, try_lock};
-use crate::engine::ledger::lock;
+use super::{CLAIM, PortEntries, StreamSet};
+use crate::engine::locks::{lock, try_lock};
 use crate::engine::port::StreamPort;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::process::{EngineProcess, OPERATOR};
 use super::{DIGEST_TIMEOUTS, TakeoverWorld};
-use crate::engine::ledger::{Ledger, lock};
+use crate::engine::ledger::Ledger;
+use crate::engine::locks::lock;
 use crate::sim::net::node_id;
 use crate::sim::simulator::Simulator;
 use crate::sim::trace::TraceEvent;

@@ -1,7 +1,7 @@
 //! The faults of engines whose nodes keep running.
 
 use super::SimTakeovers;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::sim::environment::Environment;
 use crate::sim::plan::Plan;
 use crate::sim::trace::TraceEvent;

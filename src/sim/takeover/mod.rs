@@ -37,7 +37,7 @@ use self::slowness::SlowEngines;
 use super::environment::{Environment, SimEvent};
 use super::net::node_id;
 use super::plan::Plan;
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::options::LeadershipOptions;
 use crate::engine::saves::{CHECKPOINT_PAUSES, COMPARISON_PAUSES, PAUSE_DOUBLINGS_MAX};
 use crate::engine::{Bookmark, TakeoverError};

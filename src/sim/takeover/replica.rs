@@ -202,7 +202,7 @@ mod tests {
     use super::super::connection::SimPort;
     use super::*;
     use crate::engine::applier::TakeoverState;
-    use crate::engine::ledger::lock;
+    use crate::engine::locks::lock;
     use crate::engine::shortcut::Shortcut;
     use crate::engine::streams::{StreamOptions, StreamSet};
     use crate::engine::submits::SubmitPath;

@@ -26,7 +26,7 @@ use crate::engine::SubmitFate;
 use crate::engine::applier::{Applier, TakeoverState};
 use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, SubmittingThread};
 use crate::engine::leadership::{Leadership, LeadershipRequest};
-use crate::engine::ledger::lock;
+use crate::engine::locks::lock;
 use crate::engine::options::LeadershipOptions;
 use crate::engine::port::RecordLimits;
 use crate::engine::streams::{StreamOptions, StreamSet};
