@@ -90,7 +90,7 @@ pub const ATTACHMENTS_MAX: usize = 1024;
 #[cfg(feature = "client")]
 pub(crate) const TAKEOVER_SUBMITS_SESSION: u64 = 0x7a6b_0001;
 
-/// The session of a takeover's owned streams. Its rings get their memory when they are used, too.
+/// The session of the owned streams in the library of 0.1.3. Its rings get their memory when they are used, too.
 #[cfg(feature = "client")]
 pub(crate) const TAKEOVER_OWNED_SESSION: u64 = 0x7a6b_0006;
 

@@ -316,5 +316,11 @@ fn submits_through_a_takeover_allocate_nothing() {
     let stamps = (0..5000).map(|_| owned.submit(epoch, &[7; 500]).unwrap());
     let fate = takeover.wait(stamps.max().unwrap(), PATIENCE);
     assert_eq!((COUNTED.get() - before, fate), (0, SubmitFate::Safe));
+    // The first reservation gives the handle its memory.
+    owned.reserve(epoch, 500).unwrap();
+    let before = COUNTED.get();
+    let stamps = (0..5000).map(|at| owned.reserve(epoch, 1 + at % 500).unwrap().publish().unwrap());
+    let fate = takeover.wait(stamps.max().unwrap(), PATIENCE);
+    assert_eq!((COUNTED.get() - before, fate), (0, SubmitFate::Safe));
     takeover.stop(PATIENCE).unwrap();
 }

@@ -247,7 +247,7 @@ inline plimsoll_takeover_timeouts takeover_timeouts() {
 class OwnedStream {
   public:
     /// Reserves room for a record of at most `len` bytes. Write the record there, then call `publish`. Returns null if the
-    /// engine does not lead in `epoch`. Waits while the ring is full. Gives up an earlier room that was not published.
+    /// engine does not lead in `epoch`. Waits while the buffer is full. Gives up an earlier room that was not published.
     char *reserve(uint32_t epoch, size_t len) {
         uint8_t *room = nullptr;
         const plimsoll_status status = plimsoll_owned_reserve(get(), epoch, len, true, &room);

@@ -3,14 +3,18 @@
 //!
 //! After a rejection, the leader rejects all later records of that stream until it gets the missing record again. The
 //! buffer therefore waits for all outcomes, and then sends everything that is left, in order.
+//!
+//! The owner of a stream finds room when it reserves, and copies its record when it publishes. Only notices come
+//! between the two in a buffer of one stream, and they take no bytes. In a shared buffer, other streams may take the
+//! room, because they must not wait for an open reservation. The record then exceeds the buffer's limit.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use super::port::{StreamPort, may_resubmit};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 use crate::wire::client::Outcome;
 
-/// The maximum number of uncommitted entries of a buffer.
+/// The number of uncommitted entries from which a buffer has no room.
 pub(crate) const ENTRIES_MAX: usize = 8192;
 
 /// The request of an entry that waits to be sent.
@@ -41,8 +45,6 @@ struct BufferedEntry {
     is_done: bool,
     /// The place in the log. 0 unless the entry has committed.
     index: Index,
-    /// Whether the entry is a notice that may have to wait for a record in the ring of an owned stream.
-    is_beside_ring: bool,
 }
 
 /// Entries in the order of their requests, and how far they were sent.
@@ -60,8 +62,6 @@ struct SendWindow {
     is_rejected: bool,
     /// Whether an entry may be lost. Nothing is sent any more.
     is_broken: bool,
-    /// The rejected notices of owned streams. They leave the window, because the records that they wait for must enter.
-    rejected_notices: BTreeMap<ShardId, Timestamp>,
 }
 
 /// The buffer of one port.
@@ -73,13 +73,15 @@ pub(crate) struct StreamBuffer<P> {
     is_open: bool,
     window: SendWindow,
     bytes: Vec<u8>,
+    /// The bytes that the entries may span. Only reserved records exceed it. It is at most the length of `bytes`.
+    limit_bytes: usize,
 }
 
 impl BufferedEntry {
+    /// Returns the entry's record in the bytes of its buffer.
     #[inline]
-    fn new(stream: ShardId, timestamp: Timestamp, start: usize, len_bytes: usize) -> BufferedEntry {
-        let (request, index) = (UNSENT, Index::ZERO);
-        BufferedEntry { stream, timestamp, start, len_bytes, request, is_done: false, index, is_beside_ring: false }
+    fn record<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        &bytes[self.start % bytes.len()..][..self.len_bytes]
     }
 }
 
@@ -99,11 +101,6 @@ impl SendWindow {
             // A rejected notice leaves no gap, so later entries commit without it.
             Outcome::Behind { .. } if entry.len_bytes == 0 => entry.is_done = true,
             _ if !may_resubmit(outcome) => self.is_broken = true,
-            _ if entry.is_beside_ring => {
-                entry.is_done = true;
-                let promise = self.rejected_notices.entry(entry.stream).or_default();
-                *promise = entry.timestamp.max(*promise);
-            }
             _ => self.is_rejected = true,
         }
     }
@@ -121,14 +118,12 @@ impl SendWindow {
         self.entries.partition_point(|entry| entry.request < request)
     }
 
-    /// Removes the first entries as long as they are done and `take` returns true. Returns whether it removed any.
+    /// Removes the first entries as long as they are done and `take` returns true.
     #[inline]
-    fn remove_done(&mut self, mut take: impl FnMut(&BufferedEntry) -> bool) -> bool {
-        let before = self.entries.len();
+    fn remove_done(&mut self, mut take: impl FnMut(&BufferedEntry) -> bool) {
         while self.entries.pop_front_if(|entry| entry.is_done && take(entry)).is_some() {
             self.sent = self.sent.saturating_sub(1);
         }
-        self.entries.len() < before
     }
 
     fn is_held(&self) -> bool {
@@ -137,9 +132,11 @@ impl SendWindow {
 }
 
 impl<P: StreamPort> StreamBuffer<P> {
-    pub(crate) fn new(port: P, capacity_bytes: usize) -> StreamBuffer<P> {
-        let window = SendWindow { entries: VecDeque::with_capacity(ENTRIES_MAX), ..SendWindow::default() };
-        StreamBuffer { port, epoch: None, is_open: false, window, bytes: vec![0; capacity_bytes.max(1)] }
+    /// Creates the buffer for this number of streams. Each may have a reserved record beyond [`ENTRIES_MAX`].
+    pub(crate) fn new(port: P, limit_bytes: usize, streams: usize) -> StreamBuffer<P> {
+        let window = SendWindow { entries: VecDeque::with_capacity(ENTRIES_MAX + streams), ..SendWindow::default() };
+        let limit_bytes = limit_bytes.max(1);
+        StreamBuffer { port, epoch: None, is_open: false, window, bytes: vec![0; limit_bytes], limit_bytes }
     }
 
     /// Begins a tenure.
@@ -163,28 +160,8 @@ impl<P: StreamPort> StreamBuffer<P> {
         self.is_open = false;
     }
 
-    /// Notes that a record of the tenure may be lost. Nothing is sent any more.
-    pub(crate) fn mark_broken(&mut self) {
-        self.window.is_broken = true;
-    }
-
-    /// The epoch of the tenure.
-    pub(crate) fn epoch(&self) -> Option<Epoch> {
-        self.epoch
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.window.entries.is_empty()
-    }
-
-    /// Whether a record of the stream has not committed yet.
-    pub(crate) fn has_uncommitted(&self, stream: ShardId) -> bool {
-        self.window.entries.iter().any(|entry| entry.stream == stream && entry.len_bytes > 0 && !entry.is_done)
-    }
-
-    /// Whether a notice of an owned stream must be sent again.
-    pub(crate) fn has_rejected_notices(&self) -> bool {
-        !self.window.rejected_notices.is_empty()
     }
 
     /// Whether the buffer accepts records of this epoch.
@@ -228,32 +205,73 @@ impl<P: StreamPort> StreamBuffer<P> {
         if self.has_backlog() {
             return None;
         }
-        self.find_free_room(len_bytes).or_else(|| {
+        if self.window.entries.len() >= ENTRIES_MAX {
+            self.window.remove_done(|_| true);
+        }
+        if self.window.entries.len() >= ENTRIES_MAX {
+            return None;
+        }
+        let start = self.make_room_within(self.limit_bytes, len_bytes)?;
+        // Only an empty buffer has room beyond its limit, so the position stays valid.
+        self.raise_limit(len_bytes);
+        Some(start)
+    }
+
+    /// Returns the position for a record for which [`StreamBuffer::find_room`] has found room earlier in the tenure.
+    /// Allocates only if other streams have filled the buffer since.
+    #[inline]
+    pub(crate) fn find_reserved_room(&mut self, len_bytes: usize) -> usize {
+        assert!(len_bytes <= self.limit_bytes, "the record was reserved");
+        let capacity = self.bytes.len();
+        // The limit stays, so the memory stops growing once it holds the limit and a reserved record of each stream.
+        self.make_room_within(capacity, len_bytes).unwrap_or_else(|| self.enlarge(2 * capacity))
+    }
+
+    /// Returns the position at which an entry lets all entries span at most `span_bytes`, or is the only entry. Drops
+    /// committed entries if that is needed.
+    #[inline]
+    fn make_room_within(&mut self, span_bytes: usize, len_bytes: usize) -> Option<usize> {
+        self.find_free_room(span_bytes, len_bytes).or_else(|| {
             // The applier reads these entries from the log.
             self.window.remove_done(|_| true);
-            self.find_free_room(len_bytes)
+            self.find_free_room(span_bytes, len_bytes)
         })
     }
 
     #[inline]
-    fn find_free_room(&mut self, len_bytes: usize) -> Option<usize> {
+    fn find_free_room(&self, span_bytes: usize, len_bytes: usize) -> Option<usize> {
         let entries = &self.window.entries;
-        if entries.len() == ENTRIES_MAX {
-            return None;
-        }
-        let (Some(first), Some(last)) = (entries.front(), entries.back()) else {
-            if len_bytes > self.bytes.len() {
-                self.bytes = vec![0; len_bytes];
-            }
-            return Some(0);
-        };
+        let (Some(first), Some(last)) = (entries.front(), entries.back()) else { return Some(0) };
         let capacity = self.bytes.len();
         let end = last.start + last.len_bytes;
         let start = if end % capacity + len_bytes > capacity { end.next_multiple_of(capacity) } else { end };
-        (start + len_bytes - first.start <= capacity).then_some(start)
+        (start + len_bytes - first.start <= span_bytes).then_some(start)
     }
 
-    /// Copies an entry to the position that [`StreamBuffer::find_room`] has returned, and sends it.
+    /// Lets the entries span at least this many bytes.
+    #[inline]
+    pub(crate) fn raise_limit(&mut self, limit_bytes: usize) {
+        self.limit_bytes = self.limit_bytes.max(limit_bytes);
+        if limit_bytes > self.bytes.len() {
+            self.enlarge(limit_bytes);
+        }
+    }
+
+    /// Moves the entries to the beginning of a longer memory, and returns their end.
+    #[cold]
+    fn enlarge(&mut self, capacity: usize) -> usize {
+        let mut bytes = vec![0; capacity];
+        let mut end = 0;
+        for entry in &mut self.window.entries {
+            bytes[end..][..entry.len_bytes].copy_from_slice(entry.record(&self.bytes));
+            entry.start = end;
+            end += entry.len_bytes;
+        }
+        self.bytes = bytes;
+        end
+    }
+
+    /// Copies an entry to the position that was just found for it, and sends it.
     #[inline]
     pub(crate) fn push(&mut self, start: usize, stream: ShardId, timestamp: Timestamp, parts: &[&[u8]]) {
         let offset = start % self.bytes.len();
@@ -262,35 +280,21 @@ impl<P: StreamPort> StreamBuffer<P> {
             self.bytes[offset + len_bytes..][..part.len()].copy_from_slice(part);
             len_bytes += part.len();
         }
-        self.window.entries.push_back(BufferedEntry::new(stream, timestamp, start, len_bytes));
-        self.send_unsent();
-    }
-
-    /// Sends a notice for a stream whose records take the way of an owned ring.
-    pub(crate) fn push_beside_ring(&mut self, start: usize, stream: ShardId, promise: Timestamp) {
-        let entry = BufferedEntry { is_beside_ring: true, ..BufferedEntry::new(stream, promise, start, 0) };
+        let entry =
+            BufferedEntry { stream, timestamp, start, len_bytes, request: UNSENT, is_done: false, index: Index::ZERO };
         self.window.entries.push_back(entry);
         self.send_unsent();
     }
 
-    /// Sends the rejected notice of an owned stream again, if there is such a notice and room for it.
-    pub(crate) fn resubmit_notice(&mut self, stream: ShardId) {
-        if let Some(&promise) = self.window.rejected_notices.get(&stream)
-            && let Some(start) = self.find_room(0)
-        {
-            self.window.rejected_notices.remove(&stream);
-            self.push_beside_ring(start, stream, promise);
-        }
-    }
-
-    /// Removes the first committed entries, as long as `take` returns true. Returns whether it removed any.
+    /// Removes the first committed entries, as long as `take` returns true.
     #[inline]
-    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(OwnEntry<'_>) -> bool) -> bool {
-        let (Some(epoch), bytes) = (self.epoch, &self.bytes) else { return false };
-        self.window.remove_done(|&BufferedEntry { stream, timestamp, start, len_bytes, index, .. }| {
-            let record = &bytes[start % bytes.len()..][..len_bytes];
+    pub(crate) fn take_committed(&mut self, take: &mut impl FnMut(OwnEntry<'_>) -> bool) {
+        let Some(epoch) = self.epoch else { return };
+        self.window.remove_done(|entry| {
+            let BufferedEntry { stream, timestamp, index, .. } = *entry;
+            let record = entry.record(&self.bytes);
             index == Index::ZERO || take(OwnEntry { stream, stamp: Stamp::new(epoch, timestamp), index, record })
-        })
+        });
     }
 
     #[inline]
@@ -299,7 +303,7 @@ impl<P: StreamPort> StreamBuffer<P> {
         let Some(epoch) = self.epoch.filter(|_| !window.is_held()) else { return };
         while let Some(entry) = window.entries.get_mut(window.sent) {
             if !entry.is_done {
-                let record = &self.bytes[entry.start % self.bytes.len()..][..entry.len_bytes];
+                let record = entry.record(&self.bytes);
                 let Some(request) = self.port.send(entry.stream, Stamp::new(epoch, entry.timestamp), record) else {
                     return;
                 };

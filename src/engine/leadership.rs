@@ -413,7 +413,6 @@ impl Leadership {
 
     /// Resubmits rejected records and advances idle streams. Needs no lock of the ledger.
     pub(crate) fn serve(&mut self, now: Time, streams: &SubmitPath<impl StreamPort>) {
-        let sharded = streams.sharded().inspect(|streams| streams.drop_spare_rings());
         let (TenureStage::Leading(epoch) | TenureStage::Ending(epoch, _)) = self.stage else { return };
         let is_tick = now >= self.next_tick;
         if is_tick {
@@ -428,7 +427,7 @@ impl Leadership {
                 }
             }
         }
-        let Some(streams) = sharded else { return };
+        let Some(streams) = streams.sharded() else { return };
         streams.on_watermark(self.watermark);
         if is_tick || matches!(self.stage, TenureStage::Ending(..)) {
             streams.advance();

@@ -19,9 +19,8 @@
 
 // submits.rs     the interface to the two ways of submitted records
 // bundles/       with bundles: the transactions of all streams share the entries of shard 0
-// streams/       without bundles: the clock, the notices of idle streams, and the gates of owned streams
+// streams/       without bundles: the clock, and the notices of idle streams
 // buffer.rs      without bundles: submitted records, and their resubmission
-// owned.rs       without bundles: the records in the ring of an owned stream
 // port.rs        the way to the node
 // leadership.rs  registration, gathering of leaderships, and the beginning and the end of a tenure
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
@@ -64,7 +63,6 @@ pub(crate) mod locks;
 pub(crate) mod news;
 pub(crate) mod options;
 pub(crate) mod origins;
-pub(crate) mod owned;
 pub(crate) mod port;
 pub(crate) mod reads;
 pub(crate) mod resync;
@@ -302,7 +300,7 @@ pub enum SubmitRefusal {
     /// A thread owns the stream: see [`Takeover::own_stream`].
     #[error("stream {stream} has an owner; submit through the owner's handle, or use another stream")]
     Owned { stream: ShardId },
-    /// The record does not fit the ring of an owned stream.
+    /// The record is too long for a reservation in an owned stream.
     #[error("the record has {len_bytes} bytes, but at most {max} can be written in place; pass it to `submit`")]
     ExceedsRing { len_bytes: usize, max: usize },
 }

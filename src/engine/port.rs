@@ -1,7 +1,6 @@
 //! The way of an engine's records to its node, and the rules that hold with and without bundles.
 
 use super::SubmitRefusal;
-use super::owned::OwnedRing;
 use crate::limits::{CLAIM_TIMESTAMP, RECORD_BYTES_MAX};
 use crate::log::bundle::Bundle;
 use crate::types::{ShardId, Stamp, Timestamp};
@@ -12,9 +11,6 @@ pub(crate) const CLAIM: Timestamp = Timestamp(CLAIM_TIMESTAMP);
 
 /// The way to the node. The node gets the requests in order.
 pub(crate) trait StreamPort {
-    /// The ring of a stream that a thread owns.
-    type Ring: OwnedRing;
-
     /// Sends a record. An empty record means that the stream is idle up to `stamp`. Returns the number of the request,
     /// which ascends. `None`: there is no room or no node, and nothing was sent.
     fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64>;
@@ -36,6 +32,13 @@ pub(crate) trait StreamPort {
 
     /// Whether the node accepts nothing more through this port.
     fn has_ended(&self) -> bool;
+}
+
+/// The thread that submits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SubmittingThread {
+    AnyThread,
+    Owner,
 }
 
 /// The streams and lengths that records may have.

@@ -1,8 +1,8 @@
 //! The one interface between the two ways of an engine's records and the rest of the takeover.
 
 use super::SubmitRefusal;
-use super::bundles::{Bundler, SubmittingThread};
-use super::port::StreamPort;
+use super::bundles::{BundleMemory, Bundler};
+use super::port::{StreamPort, SubmittingThread};
 use super::streams::StreamSet;
 use crate::types::{Epoch, ShardId, Stamp, Time, Timestamp};
 
@@ -26,10 +26,70 @@ pub(super) struct SubmitMark {
 impl<P: StreamPort> SubmitPath<P> {
     /// Stamps a record that consists of `parts`, and sends it.
     #[inline]
-    pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
+    pub(crate) fn submit(
+        &self,
+        submitter: SubmittingThread,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[&[u8]],
+    ) -> Result<Stamp, SubmitRefusal> {
         match self {
-            SubmitPath::Streams(streams) => streams.submit(stream, epoch, parts),
-            SubmitPath::Bundles(bundler) => bundler.submit(SubmittingThread::AnyThread, stream, epoch, parts),
+            SubmitPath::Streams(streams) => streams.submit(submitter, stream, epoch, parts),
+            SubmitPath::Bundles(bundler) => bundler.submit(submitter, stream, epoch, parts),
+        }
+    }
+
+    /// Makes the caller the owner of a stream.
+    pub(crate) fn own(&self, stream: ShardId) -> Result<(), SubmitRefusal> {
+        match self {
+            SubmitPath::Streams(streams) => streams.own(stream),
+            SubmitPath::Bundles(bundler) => bundler.own(stream),
+        }
+    }
+
+    /// Lets every thread submit to a stream again.
+    pub(crate) fn disown(&self, stream: ShardId) {
+        match self {
+            SubmitPath::Streams(streams) => streams.disown(stream),
+            SubmitPath::Bundles(bundler) => bundler.disown(stream),
+        }
+    }
+
+    /// Admits the owner's next record, and makes its private `room` long enough for it.
+    #[inline]
+    pub(crate) fn reserve(
+        &self,
+        stream: ShardId,
+        epoch: Epoch,
+        len_bytes: usize,
+        room: &mut Option<BundleMemory>,
+    ) -> Result<(), SubmitRefusal> {
+        match self {
+            SubmitPath::Streams(streams) => {
+                streams.reserve(stream, epoch, len_bytes)?;
+                if room.as_ref().is_none_or(|room| room.capacity() < len_bytes) {
+                    *room = Some(BundleMemory::new(len_bytes.next_power_of_two()));
+                }
+                Ok(())
+            }
+            SubmitPath::Bundles(bundler) => bundler.reserve(stream, epoch, len_bytes, room),
+        }
+    }
+
+    /// Submits the first bytes of a reserved room. Never returns [`SubmitRefusal::Busy`].
+    #[inline]
+    pub(crate) fn publish(
+        &self,
+        stream: ShardId,
+        epoch: Epoch,
+        len_bytes: usize,
+        room: &mut Option<BundleMemory>,
+    ) -> Result<Stamp, SubmitRefusal> {
+        match self {
+            SubmitPath::Streams(streams) => {
+                streams.publish(stream, epoch, room.as_ref().expect("the room was reserved").bytes(len_bytes))
+            }
+            SubmitPath::Bundles(bundler) => bundler.publish(stream, epoch, len_bytes, room),
         }
     }
 
@@ -119,7 +179,7 @@ impl<P: StreamPort> SubmitPath<P> {
         }
     }
 
-    /// Returns the streams, if each has a shard. Only such streams need notices and rings.
+    /// Returns the streams, if each has a shard. Only such streams need notices.
     #[inline]
     pub(crate) fn sharded(&self) -> Option<&StreamSet<P>> {
         match self {

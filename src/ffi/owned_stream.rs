@@ -10,10 +10,9 @@ use crate::engine::OwnedStream;
 use crate::os::fork::ForkGeneration;
 use crate::types::{Epoch, ShardId};
 
-/// The only way to submit to a stream of a takeover. Without bundles, a record is written once, into the ring from
-/// which the node reads it, and is published without waiting for another thread. With bundles, the room is the handle's
-/// own memory, and publishing copies a short record into its bundle. One thread at a time may use the handle. It
-/// outlives changes of the leader and restarts of the node.
+/// The only way to submit to a stream of a takeover. A record is written into the handle's own memory, and publishing
+/// copies it into the stream. One thread at a time may use the handle. It outlives changes of the leader and restarts
+/// of the node.
 pub struct OwnedStreamHandle {
     cell: HandleCell<OwnerState>,
 }
@@ -32,8 +31,7 @@ impl ProcessBound for OwnedStreamHandle {
 
 /// Gives the caller a stream for itself. On PLIMSOLL_OK, `*owned` is a new handle: free it with plimsoll_owned_close,
 /// before or after the takeover. Until then, other submits to the stream return PLIMSOLL_BAD_ARGUMENT. The engine need
-/// not lead. PLIMSOLL_CONFIG: the stream does not exist or has an owner, the takeover has ended, or the node provides
-/// no further ring.
+/// not lead. PLIMSOLL_CONFIG: the stream does not exist or has an owner, or the takeover has ended.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_own_stream(
     takeover: *const TakeoverHandle,
@@ -64,8 +62,8 @@ pub unsafe extern "C" fn plimsoll_owned_len_max(owned: *const OwnedStreamHandle,
 
 /// Reserves room for a record of at most `len` bytes, aligned to 64 bytes. Write the record at `*bytes`, then call
 /// plimsoll_owned_publish. The next reserve or submit gives up a room that was not published. Other streams do not wait
-/// for the room. `epoch` is the epoch in which the transaction has begun. If the ring is full, or earlier records must
-/// be resubmitted, the call waits if `waits` is true, and otherwise returns PLIMSOLL_BUSY. Callbacks do not wait.
+/// for the room. `epoch` is the epoch in which the transaction has begun. If the buffer is full, or earlier records
+/// must be resubmitted, the call waits if `waits` is true, and otherwise returns PLIMSOLL_BUSY. Callbacks do not wait.
 /// PLIMSOLL_NOT_LEADER: the engine does not lead in `epoch`. PLIMSOLL_SIZE: see plimsoll_owned_len_max.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_owned_reserve(
@@ -116,9 +114,7 @@ pub unsafe extern "C" fn plimsoll_owned_publish(
 }
 
 /// Copies a record of 1 byte to 64 MiB into the stream, and writes its stamp, as plimsoll_takeover_submit does. `waits`
-/// is as for plimsoll_owned_reserve. Without bundles, a record beyond plimsoll_owned_len_max has no room until the
-/// earlier records have committed, and the next record has none until that record has. `bytes` must not point into a
-/// room of this stream.
+/// is as for plimsoll_owned_reserve. `bytes` must not point into a room of this stream.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_owned_submit(
     owned: *mut OwnedStreamHandle,

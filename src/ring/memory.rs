@@ -45,8 +45,7 @@ mod word {
     pub(super) const ENGINE: usize = 384;
     /// Not 0 if the engine has the lane's doorbell. In the doorbell's own region, the groups that have rung.
     pub(super) const DOORBELL: usize = 512;
-    /// Position up to which an engine that retains its submits has released them. The lane never uses it.
-    pub(super) const SUBMITS_RELEASED: usize = 640;
+    // The library of 0.1.3 writes the word at 640. The lane never uses it.
     /// The four words of an [`ApplyTrace`](crate::ring::trace::ApplyTrace). Only the engine writes them.
     pub(super) const APPLY_TRACE: usize = 768;
 }
@@ -199,8 +198,6 @@ impl fmt::Debug for RingRegion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RingKind {
     Submits,
-    /// The submit ring, as the producer of an engine that retains its submits sees it.
-    RetainedSubmits,
     Completions,
 }
 
@@ -217,7 +214,7 @@ impl RingLines {
     pub(super) fn new(region: Arc<RingRegion>, kind: RingKind) -> RingLines {
         let RingSizes { submit_bytes, completion_bytes } = region.sizes;
         let (begin, len_bytes) = match kind {
-            RingKind::Submits | RingKind::RetainedSubmits => (CONTROL_BYTES, submit_bytes),
+            RingKind::Submits => (CONTROL_BYTES, submit_bytes),
             RingKind::Completions => (CONTROL_BYTES + submit_bytes, completion_bytes),
         };
         RingLines { region, kind, begin, len_bytes }
@@ -231,7 +228,6 @@ impl RingLines {
     pub(super) fn consumed(&self) -> &AtomicU64 {
         let at = match self.kind {
             RingKind::Submits => word::SUBMITS_CONSUMED,
-            RingKind::RetainedSubmits => word::SUBMITS_RELEASED,
             RingKind::Completions => word::COMPLETIONS_CONSUMED,
         };
         // SAFETY: the offset of a 64-bit control word, which is accessed only as an atomic.

@@ -33,8 +33,6 @@ pub(crate) mod doorbell;
 #[cfg(all(test, loom))]
 mod loom_tests;
 mod memory;
-#[cfg_attr(not(feature = "client"), allow(dead_code, reason = "no client is built"))]
-pub(crate) mod retained;
 #[cfg(feature = "client")]
 pub mod shared;
 #[cfg(all(test, not(loom)))]

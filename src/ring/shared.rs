@@ -65,15 +65,7 @@ fn is_sparse(session: u64) -> bool {
 }
 
 impl EngineEnd {
-    /// Gives a sparse ring all its pages, so that no later record causes a page fault. Call it before a record.
-    #[inline]
-    pub(crate) fn populate(&self) {
-        if self.region.is_sparse() {
-            self.region.populate();
-        }
-    }
-
-    /// Returns a call like [`EngineEnd::populate`] that does not borrow this end, if the ring is sparse.
+    /// Returns a call that gives a sparse ring all its pages, so that no later record causes a page fault.
     #[inline]
     pub(crate) fn populator(&self) -> Option<impl FnOnce() + use<>> {
         let region = self.region.is_sparse().then(|| std::sync::Arc::clone(&self.region))?;

@@ -142,7 +142,6 @@ const UNSAFE_FILES: &[&str] = &[
     "src/os/reactor/uring/polled.rs",
     "src/ring/memory.rs",
     "src/ring/mod.rs",
-    "src/ring/retained.rs",
     "src/ring/shared.rs",
     "src/os/fork/descriptors.rs",
     "src/os/fork/mappings.rs",

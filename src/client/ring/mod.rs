@@ -34,7 +34,6 @@ mod outstanding;
 mod relay;
 mod replica;
 mod requests;
-pub(crate) mod retaining;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ mod pool;
 mod queue;
 mod quotas;
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;
 
 /// The types that loom replaces.
 mod sync {
@@ -49,7 +49,7 @@ pub(crate) use self::quotas::StreamLimit;
 use self::quotas::StreamQuotas;
 use self::sync::{AtomicBool, AtomicU64, Mutex};
 use super::SubmitRefusal;
-use super::port::{CLAIM, RecordLimits, StreamPort};
+use super::port::{CLAIM, RecordLimits, StreamPort, SubmittingThread};
 use crate::log::bundle::{BundleHead, BundleShape, packed_bytes};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 
@@ -69,13 +69,6 @@ pub(crate) struct BundleOptions {
     /// The limit of a stream that all threads may use, and of an owned stream.
     pub(crate) shared_limit: StreamLimit,
     pub(crate) owned_limit: StreamLimit,
-}
-
-/// The thread that submits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SubmittingThread {
-    AnyThread,
-    Owner,
 }
 
 /// A transaction that has its stamp and its place. [`Bundler::write`] must follow.

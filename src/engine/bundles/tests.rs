@@ -10,7 +10,6 @@ use std::thread;
 use loom::thread;
 
 use super::*;
-use crate::engine::owned::{OwnedRing, RingEvent};
 use crate::log::bundle::Bundle;
 use crate::types::{EntryId, Term};
 use crate::wire::client::Outcome;
@@ -27,36 +26,7 @@ struct ModelPort {
     wakes_sealer: bool,
 }
 
-#[derive(Debug)]
-pub(in crate::engine) enum NoRing {}
-
-impl OwnedRing for NoRing {
-    type Place = ();
-
-    fn poll(&mut self, _: impl FnMut(RingEvent<()>)) {
-        match *self {}
-    }
-
-    fn has_ended(&self) -> bool {
-        match *self {}
-    }
-
-    fn is_consumed(&self) -> bool {
-        match *self {}
-    }
-
-    fn copy(&self, (): (), _: &mut Vec<u8>) -> bool {
-        match *self {}
-    }
-
-    fn release(&mut self, (): ()) {
-        match *self {}
-    }
-}
-
 impl StreamPort for ModelPort {
-    type Ring = NoRing;
-
     fn send(&mut self, _: ShardId, _: Stamp, _: &[u8]) -> Option<u64> {
         unreachable!("a bundler sends only bundles")
     }
@@ -214,7 +184,7 @@ fn transaction_that_is_never_written_counts_as_a_hung_submit() {
         assert!(!gets_stuck(&path));
         let hanging = bundler.stamp(ShardId(0), EPOCH, 8).unwrap();
         for _ in 0..later {
-            path.submit(ShardId(0), EPOCH, &[b"8 bytes."]).unwrap();
+            path.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH, &[b"8 bytes."]).unwrap();
         }
         assert!(gets_stuck(&path), "{later}");
         bundler.write(hanging, &[b"8 bytes."]);

@@ -12,7 +12,6 @@ mod futures;
 mod leadership_thread;
 mod loader;
 mod options;
-mod owned_ring;
 mod owned_stream;
 mod retries;
 mod rings;
@@ -49,7 +48,7 @@ pub use self::watch::TakeoverWatch;
 use super::applier::TakeoverState;
 use super::ledger::Ledger;
 use super::locks::lock;
-use super::port::CLAIM;
+use super::port::{CLAIM, SubmittingThread};
 use super::streams::StreamSet;
 use super::submits::SubmitPath;
 use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind};
@@ -59,9 +58,6 @@ use crate::logging::{Level, log};
 use crate::os::affinity::Cores;
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
 use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
-
-/// The pause of a submit that waits for room.
-const ROOM_PAUSE: Duration = Duration::from_micros(50);
 
 const ENDED: &str = "the takeover has ended; create a new takeover";
 
@@ -96,8 +92,6 @@ struct SharedTakeover {
     apply_thread: Mutex<Option<JoinHandle<()>>>,
     /// The cores of the takeover's threads, once it has started.
     cores: OnceLock<Cores>,
-    /// Whether owned streams get no ring any more. Locked while a stream gets its ring.
-    has_dropped_rings: Mutex<bool>,
     /// The time at which the threads end, whatever is left to do.
     deadline: OnceLock<Time>,
     /// The node's watermark when the leadership thread ended. The apply thread ends there.
@@ -168,24 +162,20 @@ impl Takeover {
     ///
     /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait
     /// for room or for another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
-    /// [`Takeover::try_submit`]. Without bundles, [`Takeover::own_stream`] spares a thread the lock and a copy.
+    /// [`Takeover::try_submit`].
     ///
     /// # Errors
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
     #[inline]
     pub fn submit(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        let all = &self.0.turnstiles;
-        let at = stream.0 as usize;
-        all.get(at).unwrap_or_else(|| &all[at % all.len()]).pass(|| self.try_submit(stream, epoch, &[record]))
+        self.0.turnstile(stream).pass(|| self.try_submit(stream, epoch, &[record]))
     }
 
     /// Submits one record that consists of `parts`, as [`Takeover::submit`] does. Returns [`SubmitRefusal::Busy`]
     /// instead of waiting for room.
     #[inline]
     pub fn try_submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        let shared = &**self.0;
-        shared.state.admit(epoch)?;
-        shared.state.streams.submit(stream, epoch, parts).inspect(|stamp| shared.on_submit(*stamp))
+        self.0.try_submit(SubmittingThread::AnyThread, stream, epoch, parts)
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.
@@ -361,7 +351,6 @@ impl SharedTakeover {
             unstarted: Mutex::new(unstarted),
             apply_thread: Mutex::new(None),
             cores: OnceLock::new(),
-            has_dropped_rings: Mutex::default(),
             deadline: OnceLock::new(),
             final_watermark: OnceLock::new(),
             failure: OnceLock::new(),
@@ -371,6 +360,25 @@ impl SharedTakeover {
 
     fn now(&self) -> Time {
         Time(0).plus(self.created.elapsed())
+    }
+
+    /// Returns the turnstile of a stream's buffer.
+    #[inline]
+    fn turnstile(&self, stream: ShardId) -> &Turnstile {
+        let at = stream.0 as usize;
+        self.turnstiles.get(at).unwrap_or_else(|| &self.turnstiles[at % self.turnstiles.len()])
+    }
+
+    #[inline]
+    fn try_submit(
+        &self,
+        submitter: SubmittingThread,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[&[u8]],
+    ) -> Result<Stamp, SubmitRefusal> {
+        self.state.admit(epoch)?;
+        self.state.streams.submit(submitter, stream, epoch, parts).inspect(|stamp| self.on_submit(*stamp))
     }
 
     #[inline]
@@ -462,7 +470,6 @@ impl SharedTakeover {
     fn finish(&self) {
         self.state.streams.clear();
         self.state.streams.for_each_port(RingPort::end);
-        self.end_owned_streams();
         let mut ledger = lock(&self.state.ledger);
         ledger.end();
         self.signals.publish(ledger, &mut Vec::new());
@@ -520,17 +527,6 @@ impl SharedTakeover {
         MAY_READ_CLOCK.set(true);
         if let Some(streams) = self.state.streams.sharded() {
             streams.advance_to(stamp);
-        }
-    }
-}
-
-/// Repeats a call until it has room.
-#[inline]
-fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T, SubmitRefusal> {
-    loop {
-        match call() {
-            Err(SubmitRefusal::Busy) => std::thread::sleep(ROOM_PAUSE),
-            result => return result,
         }
     }
 }

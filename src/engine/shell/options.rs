@@ -13,11 +13,9 @@ use crate::engine::buffer::ENTRIES_MAX;
 use crate::engine::bundles::{BUNDLE_BYTES, BundleOptions, Bundler, PACE, StreamLimit};
 use crate::engine::options::{LeadershipOptions, TICK};
 use crate::engine::port::RecordLimits;
-use crate::engine::streams::{RING_RECORDS_MAX, StreamOptions, StreamSet};
+use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
-use crate::limits::{
-    BUNDLE_SESSION, RING_BYTES_MAX, RING_BYTES_MIN, SHARDS_MAX, TAKEOVER_OWNED_SESSION, TAKEOVER_SUBMITS_SESSION,
-};
+use crate::limits::{BUNDLE_SESSION, RING_BYTES_MAX, RING_BYTES_MIN, SHARDS_MAX, TAKEOVER_SUBMITS_SESSION};
 use crate::os::affinity::Cores;
 use crate::os::random::random_u64;
 use crate::ring::attach::{AttachError, AttachPoint};
@@ -46,8 +44,11 @@ const SUBMIT_RINGS_MAX: u32 = 64;
 /// The number of timestamps that a parked stream promises in advance.
 const PARKING_SPAN: u64 = 1 << 16;
 
-/// The least room that a record takes in the ring of an owned stream.
-pub(super) const RECORD_SPAN_MIN: usize = 128;
+/// With bundles, an owned stream may have one uncommitted transaction for this many bytes of its limit.
+const OWNED_BYTES_PER_TRANSACTION: usize = 128;
+
+/// With bundles, the most uncommitted transactions of an owned stream.
+const OWNED_TRANSACTIONS_MAX: usize = 65_536;
 
 /// Room in a ring for the requests that each shard may have at once.
 const REQUEST_BYTES_PER_SHARD: usize = 256;
@@ -73,7 +74,6 @@ pub(super) enum RingPurpose {
     /// each with a thread of its own.
     FirstLifeline = 0x7a6b_0004,
     SecondLifeline = 0x7a6b_0005,
-    Owned = TAKEOVER_OWNED_SESSION,
     Bundles = BUNDLE_SESSION,
 }
 
@@ -118,8 +118,8 @@ pub struct TakeoverOptions {
     /// is 10 s.
     pub node_wait: Duration,
     /// Bytes of uncommitted records that each stream keeps for resubmission. The default is 4 MiB. A longer record
-    /// waits for an empty buffer, and enlarges it. The ring of an owned stream has this size, too, rounded up to a
-    /// power of two from 256 KiB on.
+    /// waits for an empty buffer, and enlarges it. For an owned stream, this size is rounded up to a power of two,
+    /// from 256 KiB on.
     pub buffer_bytes: usize,
     /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
     /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
@@ -255,17 +255,19 @@ impl TakeoverOptions {
     /// Returns the way of the engine's records through these ports. Bundles have one port.
     pub(super) fn submit_path(&self, mut ports: Vec<RingPort>) -> SubmitPath<RingPort> {
         let TakeoverOptions { streams, buffer_bytes, log_room_bytes, .. } = *self;
+        let owned_bytes = self.owned_bytes();
         if !self.has_bundles {
-            let options = StreamOptions { streams, buffer_bytes, log_room_bytes, parking_span: PARKING_SPAN };
+            let options =
+                StreamOptions { streams, buffer_bytes, owned_bytes, log_room_bytes, parking_span: PARKING_SPAN };
             return SubmitPath::Streams(StreamSet::new(ports, options));
         }
-        let owned_records = self.owned_ring_records().max(ENTRIES_MAX);
+        let owned_transactions = (owned_bytes / OWNED_BYTES_PER_TRANSACTION).clamp(ENTRIES_MAX, OWNED_TRANSACTIONS_MAX);
         let options = BundleOptions {
             records: RecordLimits { streams, log_room_bytes },
             bundle_bytes: BUNDLE_BYTES,
             pace: PACE,
             shared_limit: StreamLimit { bytes: buffer_bytes, transactions: ENTRIES_MAX },
-            owned_limit: StreamLimit { bytes: self.owned_ring_bytes(), transactions: owned_records },
+            owned_limit: StreamLimit { bytes: owned_bytes, transactions: owned_transactions },
         };
         SubmitPath::Bundles(Bundler::new(ports.remove(0), options))
     }
@@ -307,28 +309,9 @@ impl TakeoverOptions {
         Ok(Replica::of_lanes(rings, shards, DEFERRED_BYTES_MAX, self.has_bundles))
     }
 
-    /// The size of the ring of an owned stream.
-    pub(super) fn owned_ring_bytes(&self) -> usize {
+    /// The most uncommitted bytes of an owned stream.
+    pub(super) fn owned_bytes(&self) -> usize {
         self.buffer_bytes.next_power_of_two().max(RING_BYTES_MIN)
-    }
-
-    /// The most uncommitted records of an owned stream.
-    pub(super) fn owned_ring_records(&self) -> usize {
-        (self.owned_ring_bytes() / RECORD_SPAN_MIN).min(2 * RING_RECORDS_MAX)
-    }
-
-    /// Attaches the ring of an owned stream. Waits until the node has released the stream's last ring, but not for
-    /// a node that is away.
-    pub(super) fn attach_owned(&self, stream: ShardId) -> Result<Attachment, AttachError> {
-        let begun = Instant::now();
-        loop {
-            match self.attach_once(stream, RingPurpose::Owned) {
-                Err(AttachError::Rejected(AttachRejection::Held)) if begun.elapsed() < RELEASE_TIMEOUT => {
-                    std::thread::sleep(Duration::from_micros(100));
-                }
-                attached => return attached,
-            }
-        }
     }
 
     /// Attaches to each of the first shards.
@@ -342,7 +325,6 @@ impl TakeoverOptions {
         let (submit_bytes, completion_bytes) = match purpose {
             RingPurpose::Submits => (default.submit_bytes, 1 << 20),
             RingPurpose::Bundles => (default.submit_bytes, RING_BYTES_MIN),
-            RingPurpose::Owned => (self.owned_ring_bytes(), RING_BYTES_MIN),
             RingPurpose::Leadership => (request_bytes, request_bytes),
             RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => (RING_BYTES_MIN, RING_BYTES_MIN),
             RingPurpose::Replay => (request_bytes, default.completion_bytes),

@@ -1,15 +1,12 @@
 //! The rings behind the ways that the parts without I/O have to the node.
 
 use crate::client::ring::bundles::SealerSleep;
-use crate::client::ring::retaining::{KeeperEvent, RecordKeeper};
 use crate::client::ring::{Attachment, Replica};
 use crate::engine::buffer::ENTRIES_MAX;
-use crate::engine::owned::{OwnedRing, RingEvent};
 use crate::engine::port::StreamPort;
 use crate::engine::shortcut::StreamReaders;
 use crate::log::bundle::Bundle;
 use crate::ring::attach::AttachError;
-use crate::ring::retained::RetainedRecord;
 use crate::types::{Acks, Index, ShardId, Stamp};
 use crate::watermark::replay::ReplayQueue;
 use crate::wire::client::{Outcome, Reply};
@@ -45,8 +42,6 @@ impl RingPort {
 }
 
 impl StreamPort for RingPort {
-    type Ring = RecordKeeper;
-
     #[inline]
     fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
         let ring = self.0.as_mut()?.for_shard(stream);
@@ -82,34 +77,6 @@ impl StreamPort for RingPort {
 
     fn has_ended(&self) -> bool {
         self.0.as_ref().is_none_or(Attachment::has_ended)
-    }
-}
-
-impl OwnedRing for RecordKeeper {
-    type Place = RetainedRecord;
-
-    #[inline]
-    fn poll(&mut self, mut each: impl FnMut(RingEvent<RetainedRecord>)) {
-        RecordKeeper::poll(self, |event| match event {
-            KeeperEvent::Published(stamp, place) => each(RingEvent::Published(stamp, place)),
-            KeeperEvent::Outcome(request, outcome) => each(RingEvent::Outcome(request, outcome)),
-        });
-    }
-
-    fn has_ended(&self) -> bool {
-        RecordKeeper::has_ended(self)
-    }
-
-    fn is_consumed(&self) -> bool {
-        RecordKeeper::is_consumed(self)
-    }
-
-    fn copy(&self, place: RetainedRecord, into: &mut Vec<u8>) -> bool {
-        RecordKeeper::copy(self, place, into)
-    }
-
-    fn release(&mut self, place: RetainedRecord) {
-        RecordKeeper::release(self, place);
     }
 }
 

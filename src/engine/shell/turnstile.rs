@@ -2,11 +2,14 @@
 //! becomes free, and a long record would never get enough.
 
 use core::sync::atomic::{AtomicU32, Ordering};
+use core::time::Duration;
 use std::sync::Mutex;
 
-use super::while_busy;
 use crate::engine::SubmitRefusal;
 use crate::engine::locks::lock;
+
+/// The pause of a submit that waits for room.
+const ROOM_PAUSE: Duration = Duration::from_micros(50);
 
 #[derive(Debug, Default)]
 pub(super) struct Turnstile {
@@ -29,6 +32,17 @@ impl Turnstile {
         let result = while_busy(submit);
         self.refused.fetch_sub(1, Ordering::Relaxed);
         result
+    }
+}
+
+/// Repeats a call until it has room.
+#[inline]
+fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T, SubmitRefusal> {
+    loop {
+        match call() {
+            Err(SubmitRefusal::Busy) => std::thread::sleep(ROOM_PAUSE),
+            result => return result,
+        }
     }
 }
 

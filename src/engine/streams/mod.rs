@@ -2,31 +2,22 @@
 //!
 //! Stream `s` uses port `s` modulo the number of ports. A record draws its timestamp while its port is locked, and is
 //! sent before the lock is released. So a thread that holds the lock may promise that the stream is idle up to the
-//! clock: every later record gets a later timestamp. `notices` makes these promises. The owner of a stream takes no
-//! lock: see `gates`.
+//! clock: every later record gets a later timestamp. `notices` makes these promises.
 
-mod gates;
 mod notices;
-#[cfg(test)]
-mod race_tests;
 #[cfg(test)]
 mod tests;
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use crossbeam_utils::CachePadded;
 
-use self::gates::OwnerGate;
-#[cfg(feature = "client")]
-pub(crate) use self::gates::RING_RECORDS_MAX;
 use self::notices::NoticeRounds;
 use super::SubmitRefusal;
 use super::buffer::{OwnEntry, StreamBuffer};
 use super::locks::{lock, try_lock};
-use super::owned::OwnedRecords;
-use super::port::{CLAIM, RecordLimits, StreamPort};
+use super::port::{CLAIM, RecordLimits, StreamPort, SubmittingThread};
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
 
 /// The attempts of the applier to lock a port. They outlast a short submit.
@@ -38,6 +29,8 @@ pub(crate) struct StreamOptions {
     pub(crate) streams: u32,
     /// The length of the buffer of each port.
     pub(crate) buffer_bytes: usize,
+    /// The least length of a buffer once one of its streams has had an owner.
+    pub(crate) owned_bytes: usize,
     /// The length of the longest record that the log is sure to have room for.
     pub(crate) log_room_bytes: usize,
     /// The number of timestamps that a parked stream promises in advance.
@@ -45,22 +38,12 @@ pub(crate) struct StreamOptions {
 }
 
 #[derive(Debug)]
-struct SharedPort<P: StreamPort> {
-    entries: Mutex<PortEntries<P>>,
+struct SharedPort<P> {
+    buffer: Mutex<StreamBuffer<P>>,
     /// Spares other threads the lock of a busy port.
     has_backlog: AtomicBool,
     /// Whether the port may have an entry for the applier.
     is_in_use: AtomicBool,
-    /// Whether a stream of the port may have a ring and no owner.
-    has_spare_rings: AtomicBool,
-}
-
-/// The entries of the streams that share a port.
-#[derive(Debug)]
-struct PortEntries<P: StreamPort> {
-    buffer: StreamBuffer<P>,
-    /// The rings of the streams that are owned, or were given back with uncommitted records.
-    rings: BTreeMap<usize, OwnedRecords<P::Ring>>,
 }
 
 /// The use of one stream. Only a thread that holds the lock of its port changes it.
@@ -70,12 +53,12 @@ struct StreamUse {
     last: AtomicU64,
     /// The number of notices since the last record, up to the number at which the stream is parked.
     notices: AtomicU32,
-    gate: OwnerGate,
+    is_owned: AtomicBool,
 }
 
 /// All streams of an engine.
 #[derive(Debug)]
-pub(crate) struct StreamSet<P: StreamPort> {
+pub(crate) struct StreamSet<P> {
     options: StreamOptions,
     ports: Box<[CachePadded<SharedPort<P>>]>,
     uses: Box<[CachePadded<StreamUse>]>,
@@ -86,18 +69,39 @@ pub(crate) struct StreamSet<P: StreamPort> {
     rounds: CachePadded<NoticeRounds>,
 }
 
+/// Returns the position for a record, if the buffer accepts it now.
+#[inline]
+fn admit(buffer: &mut StreamBuffer<impl StreamPort>, epoch: Epoch, len_bytes: usize) -> Result<usize, SubmitRefusal> {
+    if !buffer.is_open_in(epoch) {
+        return Err(SubmitRefusal::NotLeading);
+    }
+    buffer.find_room(len_bytes).ok_or(SubmitRefusal::Busy)
+}
+
+impl<P: StreamPort> SharedPort<P> {
+    /// Processes the outcomes, calls `action`, and publishes the port's state for the threads that do not lock it.
+    #[inline]
+    fn with_locked<T>(
+        &self,
+        mut buffer: MutexGuard<'_, StreamBuffer<P>>,
+        action: impl FnOnce(&mut StreamBuffer<P>) -> T,
+    ) -> T {
+        buffer.poll();
+        let result = action(&mut buffer);
+        self.has_backlog.store(buffer.has_backlog(), Ordering::Relaxed);
+        self.is_in_use.store(!buffer.is_empty(), Ordering::Relaxed);
+        result
+    }
+}
+
 impl<P: StreamPort> StreamSet<P> {
     /// Creates the streams. There must be a port.
     pub(crate) fn new(ports: impl IntoIterator<Item = P>, options: StreamOptions) -> StreamSet<P> {
+        let ports = Vec::from_iter(ports);
+        let streams_per_port = (options.streams as usize).div_ceil(ports.len());
         let ports = ports.into_iter().map(|port| {
-            let buffer = StreamBuffer::new(port, options.buffer_bytes);
-            let entries = Mutex::new(PortEntries { buffer, rings: BTreeMap::new() });
-            CachePadded::new(SharedPort {
-                entries,
-                has_backlog: false.into(),
-                is_in_use: false.into(),
-                has_spare_rings: false.into(),
-            })
+            let buffer = Mutex::new(StreamBuffer::new(port, options.buffer_bytes, streams_per_port));
+            CachePadded::new(SharedPort { buffer, has_backlog: false.into(), is_in_use: false.into() })
         });
         StreamSet {
             options,
@@ -119,89 +123,98 @@ impl<P: StreamPort> StreamSet<P> {
         self.ports.len()
     }
 
-    /// Publishes the state of a port for the threads that do not lock it.
+    /// Locks the port of a stream, processes its outcomes, and calls `action`.
     #[inline]
-    fn note_state(&self, port: &SharedPort<P>, entries: &PortEntries<P>) {
-        let PortEntries { buffer, rings } = entries;
-        let mut has_backlog = buffer.has_backlog() || buffer.has_rejected_notices();
-        let mut is_in_use = !buffer.is_empty();
-        for (stream, records) in rings {
-            has_backlog |= records.has_rejected();
-            is_in_use |= !records.is_empty() || self.uses[*stream].gate.is_open();
-        }
-        port.has_backlog.store(has_backlog, Ordering::Relaxed);
-        port.is_in_use.store(is_in_use, Ordering::Relaxed);
-    }
-
-    /// Locks the port of a stream, processes the stream's outcomes, and calls `action`.
-    #[inline]
-    fn with_port<T>(&self, stream: usize, action: impl FnOnce(&mut PortEntries<P>) -> T) -> T {
+    fn with_port<T>(&self, stream: usize, action: impl FnOnce(&mut StreamBuffer<P>) -> T) -> T {
         let port = self.port(stream);
-        self.with_locked(stream, lock(&port.entries), action)
+        port.with_locked(lock(&port.buffer), action)
     }
 
     /// Like [`StreamSet::with_port`]. Returns `None` if another thread uses the port.
-    fn with_free_port<T>(&self, stream: usize, action: impl FnOnce(&mut PortEntries<P>) -> T) -> Option<T> {
-        try_lock(&self.port(stream).entries).map(|entries| self.with_locked(stream, entries, action))
-    }
-
-    #[inline]
-    fn with_locked<T>(
-        &self,
-        stream: usize,
-        mut entries: MutexGuard<'_, PortEntries<P>>,
-        action: impl FnOnce(&mut PortEntries<P>) -> T,
-    ) -> T {
-        entries.buffer.poll();
-        self.poll_ring(stream, &mut entries);
-        let result = action(&mut entries);
-        self.note_state(self.port(stream), &entries);
-        result
+    fn with_free_port<T>(&self, stream: usize, action: impl FnOnce(&mut StreamBuffer<P>) -> T) -> Option<T> {
+        let port = self.port(stream);
+        try_lock(&port.buffer).map(|buffer| port.with_locked(buffer, action))
     }
 
     /// Checks the stream and the length of a record.
     #[inline]
-    pub(crate) fn check(&self, stream: ShardId, len_bytes: usize) -> Result<(), SubmitRefusal> {
+    fn check(&self, stream: ShardId, len_bytes: usize) -> Result<(), SubmitRefusal> {
         let StreamOptions { streams, log_room_bytes, .. } = self.options;
         RecordLimits { streams, log_room_bytes }.check(stream, len_bytes)
     }
 
     /// Stamps a record and sends it. The record consists of `parts`.
     #[inline]
-    pub(crate) fn submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        self.submit_as(false, stream, epoch, parts)
-    }
-
-    /// Submits through the port. The stream's owner does that with a record that is too long for its ring.
-    #[inline]
-    pub(crate) fn submit_as(
+    pub(crate) fn submit(
         &self,
-        is_owner: bool,
+        submitter: SubmittingThread,
         stream: ShardId,
         epoch: Epoch,
         parts: &[&[u8]],
     ) -> Result<Stamp, SubmitRefusal> {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         self.check(stream, len_bytes)?;
-        let at = stream.0 as usize;
-        let (stamp, populator) = self.with_port(at, |PortEntries { buffer, rings }| {
-            let used = &self.uses[at];
-            if used.gate.is_owned() && !is_owner {
+        self.send(stream, epoch, parts, |buffer| {
+            if submitter == SubmittingThread::AnyThread && self.uses[stream.0 as usize].is_owned.load(Ordering::Relaxed)
+            {
                 return Err(SubmitRefusal::Owned { stream });
             }
+            admit(buffer, epoch, len_bytes)
+        })
+    }
+
+    /// Makes the caller the owner of a stream.
+    pub(crate) fn own(&self, stream: ShardId) -> Result<(), SubmitRefusal> {
+        self.check(stream, 1)?;
+        let at = stream.0 as usize;
+        // The lock keeps a running submit of another thread from taking the owner's room.
+        self.with_port(at, |buffer| {
+            if self.uses[at].is_owned.swap(true, Ordering::Relaxed) {
+                return Err(SubmitRefusal::Owned { stream });
+            }
+            buffer.raise_limit(self.options.owned_bytes);
+            Ok(())
+        })
+    }
+
+    pub(crate) fn disown(&self, stream: ShardId) {
+        let at = stream.0 as usize;
+        self.with_port(at, |_| self.uses[at].is_owned.store(false, Ordering::Relaxed));
+    }
+
+    /// Secures the room for the owner's next record, so that [`StreamSet::publish`] need not wait.
+    #[inline]
+    pub(crate) fn reserve(&self, stream: ShardId, epoch: Epoch, len_bytes: usize) -> Result<(), SubmitRefusal> {
+        self.check(stream, len_bytes)?;
+        self.with_port(stream.0 as usize, |buffer| admit(buffer, epoch, len_bytes).map(drop))
+    }
+
+    /// Submits a record that is at most as long as the owner's reservation. Never returns [`SubmitRefusal::Busy`].
+    #[inline]
+    pub(crate) fn publish(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
+        self.send(stream, epoch, &[record], |buffer| {
             if !buffer.is_open_in(epoch) {
                 return Err(SubmitRefusal::NotLeading);
             }
-            if let Some(records) = rings.get(&at) {
-                self.close_gate(at);
-                if records.has_uncommitted(Some(epoch)) {
-                    return Err(SubmitRefusal::Busy);
-                }
-            }
-            let start = buffer.find_room(len_bytes).ok_or(SubmitRefusal::Busy)?;
+            Ok(buffer.find_reserved_room(record.len()))
+        })
+    }
+
+    /// Stamps a record, copies it to the position in the buffer that `place` returns, and sends it.
+    #[inline]
+    fn send(
+        &self,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[&[u8]],
+        place: impl FnOnce(&mut StreamBuffer<P>) -> Result<usize, SubmitRefusal>,
+    ) -> Result<Stamp, SubmitRefusal> {
+        let at = stream.0 as usize;
+        let (stamp, populator) = self.with_port(at, |buffer| {
+            let start = place(buffer)?;
             self.activate(at);
             let timestamp = self.draw();
-            used.last.store(timestamp.0, Ordering::Relaxed);
+            self.uses[at].last.store(timestamp.0, Ordering::Relaxed);
             buffer.push(start, stream, timestamp, parts);
             Ok((Stamp::new(epoch, timestamp), buffer.port.populator()))
         })?;
@@ -221,12 +234,8 @@ impl<P: StreamPort> StreamSet<P> {
     /// Processes the outcomes of a stream's port and resubmits its rejected entries, unless it is in use. Returns false
     /// if the port is known to have lost a record of the epoch.
     pub(crate) fn resubmit(&self, stream: usize, epoch: Epoch) -> bool {
-        let resubmitted = self.with_free_port(stream, |PortEntries { buffer, rings }| {
+        let resubmitted = self.with_free_port(stream, |buffer| {
             buffer.resubmit();
-            if let Some(records) = rings.get_mut(&stream).filter(|records| records.has_rejected()) {
-                records.resubmit(buffer);
-            }
-            buffer.resubmit_notice(ShardId(stream as u32));
             buffer.is_sending_in(epoch)
         });
         resubmitted.unwrap_or(true)
@@ -238,27 +247,11 @@ impl<P: StreamPort> StreamSet<P> {
         for port in self.ports.iter().filter(|port| port.is_in_use.load(Ordering::Relaxed)) {
             let attempt = |_| {
                 core::hint::spin_loop();
-                try_lock(&port.entries)
+                try_lock(&port.buffer)
             };
-            let Some(mut entries) = try_lock(&port.entries).or_else(|| (0..LOCK_ATTEMPTS).find_map(attempt)) else {
-                continue;
-            };
-            let PortEntries { buffer, rings } = &mut *entries;
-            buffer.poll();
-            for (stream, records) in rings.iter_mut() {
-                if !records.is_empty() || self.uses[*stream].gate.is_open() {
-                    self.poll_records(*stream, records, buffer);
-                }
+            if let Some(buffer) = try_lock(&port.buffer).or_else(|| (0..LOCK_ATTEMPTS).find_map(attempt)) {
+                port.with_locked(buffer, |buffer| buffer.take_committed(&mut take));
             }
-            // The notices of an owned stream are in the buffer, and its records are in the ring.
-            let mut has_taken = true;
-            while has_taken {
-                has_taken = buffer.take_committed(&mut take) && !rings.is_empty();
-                for records in rings.values_mut() {
-                    has_taken |= records.take_committed(&mut take);
-                }
-            }
-            self.note_state(port, &entries);
         }
     }
 
@@ -268,7 +261,7 @@ impl<P: StreamPort> StreamSet<P> {
     }
 
     pub(super) fn has_locked_port(&self) -> bool {
-        self.ports.iter().any(|port| try_lock(&port.entries).is_none())
+        self.ports.iter().any(|port| try_lock(&port.buffer).is_none())
     }
 
     /// The timestamp of a stream's last entry.
@@ -297,17 +290,13 @@ impl<P: StreamPort> StreamSet<P> {
 
     /// Accepts no further records. No accepted record is after the clock then.
     pub(crate) fn close(&self) {
-        for port in &self.ports {
-            let mut entries = lock(&port.entries);
-            entries.buffer.close();
-            entries.rings.keys().for_each(|stream| self.close_gate(*stream));
-        }
+        self.for_each(StreamBuffer::close);
     }
 
     /// Calls `each` with the buffer of each port.
     pub(crate) fn for_each(&self, mut each: impl FnMut(&mut StreamBuffer<P>)) {
         for port in &self.ports {
-            each(&mut lock(&port.entries).buffer);
+            each(&mut lock(&port.buffer));
         }
     }
 }

@@ -14,7 +14,8 @@
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Mutex, MutexGuard};
 
-use super::{CLAIM, PortEntries, StreamSet};
+use super::{CLAIM, StreamSet};
+use crate::engine::buffer::StreamBuffer;
 use crate::engine::locks::{lock, try_lock};
 use crate::engine::port::StreamPort;
 use crate::types::{Epoch, ShardId, Stamp, Timestamp};
@@ -110,7 +111,7 @@ impl<P: StreamPort> StreamSet<P> {
     }
 
     #[inline]
-    pub(super) fn is_parked(&self, stream: usize) -> bool {
+    fn is_parked(&self, stream: usize) -> bool {
         self.uses[stream].notices.load(Ordering::Relaxed) == self.options.streams
     }
 
@@ -146,7 +147,7 @@ impl<P: StreamPort> StreamSet<P> {
     /// Begins a round for a new record, unless the last round has not committed. [`StreamSet::on_watermark`] then
     /// begins it. So a record becomes safe although no thread asks for its fate.
     #[inline]
-    pub(crate) fn after_submit(&self) {
+    pub(super) fn after_submit(&self) {
         if self.uses.len() == 1 {
             return;
         }
@@ -218,29 +219,16 @@ impl<P: StreamPort> StreamSet<P> {
     fn advance_stream(&self, stream: usize, target: Timestamp, now: Timestamp, horizon: Timestamp) -> bool {
         let is_behind = || self.last(stream) < if self.is_parked(stream) { horizon } else { target };
         if is_behind() {
-            self.with_free_port(stream, |entries| {
-                if is_behind() && self.prepare_notice(stream, entries) && is_behind() {
-                    self.send_notice(stream, entries, now, horizon);
+            self.with_free_port(stream, |buffer| {
+                if is_behind() {
+                    self.send_notice(stream, buffer, now, horizon);
                 }
             });
         }
         !is_behind()
     }
 
-    /// Returns whether a notice may be sent beside the stream's ring, if it has one.
-    fn prepare_notice(&self, stream: usize, entries: &mut PortEntries<P>) -> bool {
-        if !entries.rings.contains_key(&stream) {
-            return true;
-        }
-        if stream > 0 && self.uses[stream].notices.load(Ordering::Relaxed) + 1 == self.options.streams {
-            // This notice parks the stream.
-            self.close_gate(stream);
-        }
-        self.may_pass_ring(stream, entries)
-    }
-
-    fn send_notice(&self, stream: usize, entries: &mut PortEntries<P>, now: Timestamp, horizon: Timestamp) {
-        let PortEntries { buffer, rings } = entries;
+    fn send_notice(&self, stream: usize, buffer: &mut StreamBuffer<P>, now: Timestamp, horizon: Timestamp) {
         let epoch = Epoch(self.rounds.epoch.load(Ordering::Relaxed));
         let Some(start) = buffer.find_room(0).filter(|_| buffer.is_sending_in(epoch)) else { return };
         let used = &self.uses[stream];
@@ -252,10 +240,6 @@ impl<P: StreamPort> StreamSet<P> {
         }
         let promise = if self.is_parked(stream) { horizon } else { now };
         used.last.store(promise.0, Ordering::Relaxed);
-        if rings.contains_key(&stream) {
-            buffer.push_beside_ring(start, ShardId(stream as u32), promise);
-        } else {
-            buffer.push(start, ShardId(stream as u32), promise, &[]);
-        }
+        buffer.push(start, ShardId(stream as u32), promise, &[]);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::owners::SimRing;
 use crate::engine::port::StreamPort;
 use crate::io::ClientId;
 use crate::log::bundle::{BUNDLE_SESSION, Bundle, BundleHead, BundleShape};
@@ -46,8 +45,6 @@ pub(super) struct SimPort {
 }
 
 impl StreamPort for SimPort {
-    type Ring = SimRing;
-
     fn send(&mut self, stream: ShardId, stamp: Stamp, record: &[u8]) -> Option<u64> {
         if self.has_ended || self.unsent.len() == PORT_REQUESTS_MAX {
             return None;
@@ -220,7 +217,7 @@ impl EngineConnection {
     }
 
     /// Sends a record, or a notice if `bytes` is empty. The reply goes to the stream `first`.
-    pub(super) fn send_entry(
+    fn send_entry(
         &self,
         env: &mut Environment,
         (first, request): (ShardId, u64),

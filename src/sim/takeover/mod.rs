@@ -9,14 +9,13 @@ mod backups;
 mod checker;
 mod connection;
 mod divergence;
-mod gatherers;
 mod lanes;
 mod mishaps;
-mod owners;
 mod process;
 mod rack;
 mod replica;
 mod slowness;
+mod submitters;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -3,10 +3,9 @@
 use super::TakeoverWorld;
 use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
-use super::gatherers::{SimGatherers, draw_bundler};
-use super::owners::{FIRST_RING, SimOwner};
 use super::rack::rack_bundler;
 use super::replica::{SavedTables, SimReplica};
+use super::submitters::{SimSubmitters, draw_bundler};
 use crate::engine::applier::{Applier, DueSave, TakeoverState};
 use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::ledger::ApplierTask;
@@ -33,9 +32,6 @@ pub(super) const OPERATOR: usize = 3;
 
 /// The longest record. Buffers hold a few records, so they wrap around and fill up.
 const RECORD_BYTES_MAX: u64 = 200;
-
-/// The longest record that an owner writes into its ring.
-const RING_RECORD_BYTES_MAX: usize = 150;
 
 /// The history of every simulated cluster.
 const HISTORY: u64 = 1;
@@ -67,9 +63,7 @@ pub(super) struct EngineProcess {
     origins: OriginChoice,
     resync: TableResync,
     shortcut: Shortcut,
-    /// Without bundles: for each stream, the thread that owns it at times.
-    owners: Vec<SimOwner>,
-    gatherers: SimGatherers,
+    submitters: SimSubmitters,
     /// The probability that a thread takes or gives back its stream before a submit, in parts per million.
     toggle_ppm: u32,
     deferred_bytes_max: usize,
@@ -91,7 +85,6 @@ impl EngineProcess {
         let first_client = world.first_client + node * CONNECTIONS;
         let streams = draw_submit_path(env, &options);
         let labels = options.bundled_streams.unwrap_or(options.streams);
-        let rings = if options.bundled_streams.is_some() { 0 } else { options.streams };
         let deferred_bytes_max = env.random.skewed(300, 100_000) as usize;
         let covered = &env.oracle.checkpoints[node];
         let (bookmark, applied) = world.stored[node];
@@ -110,8 +103,7 @@ impl EngineProcess {
             origins: OriginChoice::default(),
             resync: TableResync::default(),
             shortcut: Shortcut::new(options.tick * env.random.between(1, 8) as u32),
-            owners: (0..rings).map(|stream| SimOwner::new(env, ShardId(stream))).collect(),
-            gatherers: SimGatherers::new(labels),
+            submitters: SimSubmitters::new(labels),
             toggle_ppm: *env.random.pick(&[0, 0, 20_000, 200_000]),
             deferred_bytes_max,
             tables: SimTables::with_records(applied),
@@ -130,7 +122,7 @@ impl EngineProcess {
         drop(ledger);
         let owned_ppm = *env.random.pick(&[0, 500_000, 1_000_000]);
         for stream in (0..labels).map(ShardId).filter(|_| env.random.chance(owned_ppm)) {
-            process.toggle_owner(stream);
+            process.submitters.toggle(&process.state.streams, stream);
         }
         if let Some(bookmark) = process.applier.ask_bookmark()? {
             process.applier.continue_from(bookmark, HISTORY)?;
@@ -154,7 +146,6 @@ impl EngineProcess {
     pub(super) fn detach(&mut self, env: &mut Environment) {
         self.connections.iter_mut().for_each(|connection| connection.close(env));
         self.state.streams.for_each_port(SimPort::end);
-        self.owners.iter().for_each(|owner| owner.end_ring(env.random.chance(300_000)));
         self.replica.on_detached();
         let mut ledger = lock(&self.state.ledger);
         self.leadership.on_detached(&mut ledger);
@@ -178,16 +169,9 @@ impl EngineProcess {
         let streams = &self.state.streams;
         self.connections[SUBMITS].poll(|stream, request, reply| {
             let Reply::Outcome { outcome, .. } = reply else { return };
-            match stream.0.checked_sub(FIRST_RING) {
-                Some(owned) => self.owners[owned as usize].on_outcome(request, outcome),
-                None => with_port(streams, stream, |port| port.on_outcome(request, outcome)),
-            }
+            with_port(streams, stream, |port| port.on_outcome(request, outcome));
         });
-        for stream in (0..self.owners.len() as u32).map(ShardId) {
-            self.run_owner(env, world, stream)?;
-        }
-        let published = self.state.streams.bundled().map(|bundler| self.gatherers.run(env, bundler));
-        for (stream, stamp, bytes) in published.into_iter().flatten() {
+        for (stream, stamp, bytes) in self.submitters.run(env, streams) {
             self.on_submit(env, world, stream, stamp, &bytes)?;
         }
         if env.now_ns >= self.stalled_until_ns && env.random.chance(runs_ppm) {
@@ -207,7 +191,7 @@ impl EngineProcess {
         self.check_fates(world)
     }
 
-    /// Passes the requests in the ports and rings to the node.
+    /// Passes the requests in the ports to the node.
     pub(super) fn send_submits(&self, env: &mut Environment, world: &TakeoverWorld) {
         let rejected_ppm = if env.calm { 0 } else { world.rejected_ppm };
         for stream in (0..self.streams).map(ShardId) {
@@ -217,10 +201,6 @@ impl EngineProcess {
                 port.reject_notices(env, world.rejected_ppm);
                 connection.send_all(env, stream, port, rejected_ppm);
             });
-        }
-        for owner in &self.owners {
-            let ppm = prompt_ppm(env);
-            owner.send(env, &self.connections[SUBMITS], ppm, rejected_ppm);
         }
     }
 
@@ -243,7 +223,7 @@ impl EngineProcess {
         let stream = ShardId(env.random.skewed(1, self.labels.into()) as u32 - 1);
         let bytes: Vec<u8> = (0..env.random.skewed(1, RECORD_BYTES_MAX)).map(|_| env.random.draw() as u8).collect();
         if env.random.chance(self.toggle_ppm) {
-            self.toggle_owner(stream);
+            self.submitters.toggle(&self.state.streams, stream);
         }
         self.submit_bytes(env, world, (stream, epoch), bytes)
     }
@@ -256,52 +236,9 @@ impl EngineProcess {
         (stream, epoch): (ShardId, Epoch),
         bytes: Vec<u8>,
     ) -> Result<Option<Stamp>, String> {
-        let streams = match &self.state.streams {
-            SubmitPath::Streams(streams) => streams,
-            SubmitPath::Bundles(bundler) => {
-                let submitted = self.gatherers.submit(env, bundler, (stream, epoch), bytes);
-                let Some((stream, stamp, bytes)) = submitted else { return Ok(None) };
-                return self.on_submit(env, world, stream, stamp, &bytes).map(|()| Some(stamp));
-            }
-        };
-        let owner = &mut self.owners[stream.0 as usize];
-        if !owner.is_idle() {
-            return Ok(None);
-        }
-        if owner.is_owning && bytes.len() <= RING_RECORD_BYTES_MAX {
-            owner.write(streams, epoch, bytes);
-            return self.run_owner(env, world, stream);
-        }
-        let (head, tail) = bytes.split_at(bytes.len() / 2);
-        let Ok(stamp) = streams.submit_as(owner.is_owning, stream, epoch, &[head, tail]) else { return Ok(None) };
+        let submitted = self.submitters.submit(env, &self.state.streams, (stream, epoch), bytes);
+        let Some((stream, stamp, bytes)) = submitted else { return Ok(None) };
         self.on_submit(env, world, stream, stamp, &bytes).map(|()| Some(stamp))
-    }
-
-    /// Lets a thread take a stream, or give it back.
-    fn toggle_owner(&mut self, stream: ShardId) {
-        match &self.state.streams {
-            SubmitPath::Streams(streams) => self.owners[stream.0 as usize].toggle(streams),
-            SubmitPath::Bundles(bundler) => self.gatherers.toggle(bundler, stream),
-        }
-    }
-
-    /// Lets the owner of a stream go on with its submit for some steps. Returns the stamp if it has drawn one.
-    fn run_owner(
-        &mut self,
-        env: &mut Environment,
-        world: &mut TakeoverWorld,
-        stream: ShardId,
-    ) -> Result<Option<Stamp>, String> {
-        let (at, ppm) = (stream.0 as usize, prompt_ppm(env));
-        let mut drawn = None;
-        while !self.owners[at].is_idle() && env.random.chance(ppm) {
-            let streams = self.state.streams.sharded().expect("only a stream with a shard has a ring");
-            if let Some((stamp, bytes)) = self.owners[at].proceed(streams) {
-                self.on_submit(env, world, stream, stamp, &bytes)?;
-                drawn = Some(stamp);
-            }
-        }
-        Ok(drawn)
     }
 
     fn on_submit(
@@ -516,11 +453,6 @@ impl EngineProcess {
     }
 }
 
-/// The probability that an owner takes its next step, or that the node takes the next record of a ring, without delay.
-pub(super) fn prompt_ppm(env: &Environment) -> u32 {
-    if env.calm { super::ALWAYS_PPM } else { 700_000 }
-}
-
 /// Draws whether an engine fails to save or to load a checkpoint.
 fn fails(env: &mut Environment, world: &TakeoverWorld) -> bool {
     !env.calm && env.plan.needs_checkpoints() && world.failing_ppm > 0 && env.random.chance(world.failing_ppm)
@@ -534,6 +466,7 @@ fn draw_submit_path(env: &mut Environment, options: &LeadershipOptions) -> Submi
     let stream_options = StreamOptions {
         streams: options.streams,
         buffer_bytes: env.random.skewed(50, 5_000) as usize,
+        owned_bytes: env.random.skewed(50, 1_000) as usize,
         log_room_bytes: usize::MAX,
         parking_span: env.random.skewed(1, 1 << 16),
     };

@@ -203,6 +203,7 @@ mod tests {
     use super::*;
     use crate::engine::applier::TakeoverState;
     use crate::engine::locks::lock;
+    use crate::engine::port::SubmittingThread;
     use crate::engine::shortcut::Shortcut;
     use crate::engine::streams::{StreamOptions, StreamSet};
     use crate::engine::submits::SubmitPath;
@@ -212,7 +213,8 @@ mod tests {
     #[test]
     fn leader_reads_its_stream_only_when_the_log_has_something_else() {
         const STREAM: ShardId = ShardId(0);
-        let options = StreamOptions { streams: 1, buffer_bytes: 100, log_room_bytes: 100, parking_span: 1 };
+        let options =
+            StreamOptions { streams: 1, buffer_bytes: 100, owned_bytes: 0, log_room_bytes: 100, parking_span: 1 };
         let state = TakeoverState::new(SubmitPath::Streams(StreamSet::new([SimPort::default()], options)));
         lock(&state.ledger).grant(Epoch(0), &state.streams);
         let mut replica = SimReplica::resume(&[Index(2)], &SavedTables::new(0, &ReplayQueue::new(0)), 1000);
@@ -222,7 +224,8 @@ mod tests {
         let mut shortcut = Shortcut::new(Duration::from_nanos(10));
         let mut feed = |now: u64, index: Option<u64>| {
             if let Some(index) = index {
-                replica.watermark = state.streams.submit(STREAM, Epoch(0), &[&[index as u8]]).unwrap();
+                replica.watermark =
+                    state.streams.submit(SubmittingThread::AnyThread, STREAM, Epoch(0), &[&[index as u8]]).unwrap();
                 let id = EntryId { term: Term(1), index: Index(index) };
                 let outcome = Outcome::Committed { id, timestamp: replica.watermark.timestamp };
                 state.streams.for_each_port(|port| {

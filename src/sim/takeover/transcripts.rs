@@ -24,11 +24,11 @@ use super::checker::{EngineCall, RecordingEngine};
 use super::connection::SimPort;
 use crate::engine::SubmitFate;
 use crate::engine::applier::{Applier, TakeoverState};
-use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit, SubmittingThread};
+use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit};
 use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::locks::lock;
 use crate::engine::options::LeadershipOptions;
-use crate::engine::port::RecordLimits;
+use crate::engine::port::{RecordLimits, SubmittingThread};
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
 use crate::golden::{self, Scripted};
@@ -109,7 +109,7 @@ fn number(word: &str) -> Result<u32, String> {
 fn submit_path(has_bundles: bool, streams: u32) -> SubmitPath<SimPort> {
     let log_room_bytes = usize::MAX;
     if !has_bundles {
-        let options = StreamOptions { streams, buffer_bytes: 1000, log_room_bytes, parking_span: 1000 };
+        let options = StreamOptions { streams, buffer_bytes: 1000, owned_bytes: 0, log_room_bytes, parking_span: 1000 };
         return SubmitPath::Streams(StreamSet::new([SimPort::default()], options));
     }
     let limit = StreamLimit { bytes: 1000, transactions: 4 };
@@ -196,7 +196,7 @@ impl Script {
     }
 
     fn submit(&mut self, stream: ShardId, text: &str) {
-        let submitted = self.state.streams.submit(stream, self.epoch, &[text.as_bytes()]);
+        let submitted = self.state.streams.submit(SubmittingThread::AnyThread, stream, self.epoch, &[text.as_bytes()]);
         self.pending.extend(submitted);
         self.output.push(match submitted {
             Ok(stamp) => format!("{text} gets {stamp}"),

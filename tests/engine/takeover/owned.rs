@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
 use super::{LONG_BYTES, small};
-use crate::support::{wait_for, wait_for_some};
+use crate::support::wait_for;
 use crate::*;
 
 also_with_bundles!(
@@ -19,7 +19,7 @@ also_with_bundles!(
     full_log_and_blocked_engine_delay_an_owner_and_lose_nothing,
     owned_stream_survives_a_kill_of_its_node,
     leader_passes_the_entries_of_other_clients_between_its_own,
-    burst_into_a_long_ring_waits_for_its_node,
+    burst_into_a_long_buffer_waits_for_its_node,
 );
 
 /// Submits a record until it is safe.
@@ -124,7 +124,7 @@ fn full_log_and_blocked_engine_delay_an_owner_and_lose_nothing() {
     let takeover = &members[0].takeover;
     let (_, epoch) = leader(&members);
     let mut stream = takeover.own_stream(ShardId(1)).unwrap();
-    // More than the ring holds must commit while nothing is applied.
+    // More than the buffer holds must commit while nothing is applied.
     members[0].observed().blocks = Some("apply");
     let mut stamps: Vec<Stamp> = (0..15).map(|at| stream.submit(epoch, &vec![at; LONG_BYTES]).unwrap()).collect();
     assert_eq!(takeover.wait_for_log(stamps[14], PATIENCE), SubmitFate::Safe);
@@ -200,22 +200,44 @@ fn record_in_the_ring_of_a_killed_node_delays_no_later_tenure() {
 }
 
 #[test]
-fn streams_that_are_given_back_free_their_rings() {
+fn streams_can_be_owned_again_as_soon_as_they_are_given_back() {
     const STREAMS: u32 = 24;
     let cluster = with_streams("owned-given-back", small(1, STREAMS));
-    // Half of these rings exceed the memory for rings.
-    let members = [Member::start(&cluster, 1, |options| options.buffer_bytes = 64 << 20)];
+    let members = [Member::start(&cluster, 1, |_| {})];
     let takeover = &members[0].takeover;
     let (_, epoch) = leader(&members);
     for number in (0..STREAMS).flat_map(|number| [number; 2]) {
-        let mut stream = wait_for_some("a ring", || takeover.own_stream(ShardId(number)).ok());
-        stream.submit(epoch, b"x").unwrap();
+        takeover.own_stream(ShardId(number)).unwrap().submit(epoch, b"x").unwrap();
     }
     assert_equal_tables(&members, (2 * STREAMS).into());
 }
 
 #[test]
-fn burst_into_a_long_ring_waits_for_its_node() {
+fn open_room_and_a_stream_that_shares_its_buffer_do_not_wait_for_each_other() {
+    const BUFFER_BYTES: usize = 256 << 10;
+    // Stream 64 shares the buffer of stream 0.
+    let mut cluster = with_streams("owned-shared", small(1, 65));
+    start_with_sockets(&mut cluster);
+    let members = [Member::attach(&cluster, 1, |options| {
+        options.buffer_bytes = BUFFER_BYTES;
+        options.timeout = PATIENCE;
+    })];
+    let takeover = &members[0].takeover;
+    let (_, epoch) = leader(&members);
+    let mut stream = takeover.own_stream(ShardId(64)).unwrap();
+    let mut room = stream.reserve(epoch, 8).unwrap();
+    room.write(0, b"reserved");
+    let filling = vec![1; BUFFER_BYTES];
+    cluster.signal(NODE, Signal::STOP).unwrap();
+    takeover.try_submit(ShardId(0), epoch, &[&filling]).unwrap();
+    let stamp = room.publish().unwrap();
+    cluster.signal(NODE, Signal::CONT).unwrap();
+    assert_eq!(takeover.wait(stamp, PATIENCE), SubmitFate::Safe);
+    assert_eq!(members[0].digest().crc, crc32c::crc32c(&[&filling[..], b"reserved"].concat()));
+}
+
+#[test]
+fn burst_into_a_long_buffer_waits_for_its_node() {
     let mut cluster = with_streams("owned-burst", small(1, 1));
     start_with_sockets(&mut cluster);
     let members =
@@ -225,6 +247,7 @@ fn burst_into_a_long_ring_waits_for_its_node() {
     cluster.signal(NODE, Signal::STOP).unwrap();
     let stamps: Vec<Stamp> = std::iter::from_fn(|| stream.try_submit(epoch, b"x").ok()).collect();
     cluster.signal(NODE, Signal::CONT).unwrap();
-    assert!((32_768..=65_536).contains(&stamps.len()), "{}", stamps.len());
+    let expected = if cluster.config(NODE).engine.bundles { 32_768..=65_536 } else { 8192..=16_384 };
+    assert!(expected.contains(&stamps.len()), "{}", stamps.len());
     assert_eq!(members[0].takeover.wait(stamps[stamps.len() - 1], PATIENCE), SubmitFate::Safe);
 }

@@ -31,7 +31,7 @@ fn first_record_gives_a_ring_its_pages_in_both_processes() {
     let mut owned = members[0].takeover.own_stream(ShardId(1)).unwrap();
     let (_, epoch) = leader(&members);
     let rings = sparse_rings(node);
-    assert_eq!(rings.len(), 4, "each stream has a ring, and the owner has another");
+    assert_eq!(rings.len(), 3, "each stream has a ring, and an owner has no other");
     let expect_sparse = |count| {
         for pid in [std::process::id(), node] {
             let is_expected = || rings.iter().filter(|ring| sparse_rings(pid).contains(ring)).count() == count;
@@ -40,8 +40,8 @@ fn first_record_gives_a_ring_its_pages_in_both_processes() {
     };
     // The other streams get only notices.
     commit(&members, 0, 1, 8);
-    expect_sparse(3);
+    expect_sparse(2);
     let stamp = owned.submit(epoch, b"a record").unwrap();
     assert_eq!(members[0].takeover.wait(stamp, PATIENCE), SubmitFate::Safe);
-    expect_sparse(2);
+    expect_sparse(1);
 }
