@@ -12,7 +12,8 @@
 //! durable. No message names a term above the durable one, except the term that a pre-vote proposes.
 //!
 //! *Waits.* On a busy machine, the wait for a leader or for votes grows. The wait after a pre-vote does not: another
-//! pre-vote disturbs nobody, and this node may be the only one that a majority can elect.
+//! pre-vote disturbs nobody, and this node may be the only one that a majority can elect. Slow disks
+//! have their own rules: see [`super::slow_votes`].
 
 use core::time::Duration;
 
@@ -27,7 +28,7 @@ use crate::types::{Durable, EntryId, NodeId, Term, Time, Vote};
 /// An election or a pre-vote of this node.
 #[derive(Clone, Debug)]
 pub(super) struct Campaign {
-    votes: Votes,
+    pub(super) votes: Votes,
     /// The leader that requested this election, if one did.
     pub(super) requested_by: Option<NodeId>,
     /// When to ask the silent voters again: messages get lost.
@@ -39,7 +40,7 @@ impl Raft {
         let is_own_vote_pending =
             matches!(self.state, RoleState::Candidate(_)) && *self.vote_durable.get() != self.vote;
         let cannot_lead = self.fitness == Fitness::Stalled || now < self.abstains_until;
-        if is_own_vote_pending || cannot_lead || !self.may_campaign() {
+        if is_own_vote_pending || self.is_vote_slow(now) || cannot_lead || !self.may_campaign() {
             // A higher term would only wait for the same disk, if no vote was requested yet.
             self.reset_election_timer(now);
         } else {
@@ -56,7 +57,10 @@ impl Raft {
         votes.record(self.id, true);
         let result = votes.result(&self.members);
         self.leader = None;
-        self.state = RoleState::PreCandidate(Campaign { votes, requested_by: None, retry_at: now });
+        let prevote = RoleState::PreCandidate(Campaign { votes, requested_by: None, retry_at: now });
+        if let RoleState::Candidate(campaign) = core::mem::replace(&mut self.state, prevote) {
+            self.vote_timing.keep_overdue(campaign);
+        }
         self.schedule_prevote(now, self.timeouts.election);
         if result == VoteResult::Won {
             self.start_election(now, None, effects);
@@ -70,8 +74,18 @@ impl Raft {
         self.schedule_prevote(now, self.timeouts.election);
     }
 
+    /// Asks the silent voters again. A patient node that has won its pre-vote starts its election without them.
+    pub(super) fn retry_campaign(&mut self, now: Time, effects: &mut Effects) {
+        match &self.state {
+            RoleState::PreCandidate(campaign) if campaign.votes.result(&self.members) == VoteResult::Won => {
+                self.start_election(now, None, effects);
+            }
+            _ => self.request_votes(now, effects),
+        }
+    }
+
     /// Asks the voters that have not answered, now and again after a heartbeat interval.
-    pub(super) fn request_votes(&mut self, now: Time, effects: &mut Effects) {
+    fn request_votes(&mut self, now: Time, effects: &mut Effects) {
         let (term, last) = (self.vote.term, self.log.last());
         let (campaign, message) = match &mut self.state {
             RoleState::PreCandidate(campaign) => (campaign, Message::PreVote { term: Term(term.0 + 1), last }),
@@ -93,7 +107,7 @@ impl Raft {
             return;
         }
         let vote = Vote { term: Term(self.vote.term.0 + 1), candidate: Some(self.id) };
-        self.set_vote(vote, effects);
+        self.set_vote(now, vote, effects);
         self.leader = None;
         let votes = Votes::default();
         self.state = RoleState::Candidate(Campaign { votes, requested_by, retry_at: Time::NEVER });
@@ -107,6 +121,7 @@ impl Raft {
         }
         self.vote_durable = vote;
         if *self.vote_durable.get() == self.vote {
+            self.end_vote_write(now);
             match &mut self.state {
                 RoleState::Candidate(campaign) => {
                     campaign.votes.record(self.id, true);
@@ -128,7 +143,7 @@ impl Raft {
         let is_term_valid = term > self.vote.term || (term == self.vote.term && can_vote);
         let granted = is_term_valid && last >= self.last_promised() && !self.is_leader_alive(now);
         // A stalled disk cannot make the vote durable. The candidate would run for election again and again in vain.
-        let granted = granted && self.fitness != Fitness::Stalled;
+        let granted = granted && self.fitness != Fitness::Stalled && !self.is_vote_slow(now);
         let reply = if granted { term } else { self.vote_durable.get().term };
         effects.messages.push((from, Message::PreVoteReply { term: reply, granted }));
         // A node whose own term is higher would reject the log, and this leader would have to step down.
@@ -173,12 +188,17 @@ impl Raft {
         }
         // A rejection in a lower term may answer an earlier pre-vote.
         let is_current = if granted { term.0 == self.vote.term.0 + 1 } else { term == self.vote.term };
+        let is_patient = self.is_patient(now);
         let RoleState::PreCandidate(campaign) = &mut self.state else { return };
+        if is_patient && !granted && term < self.vote.term && self.members.electors().contains(from) {
+            return self.give_up_prevote(now);
+        }
         if !is_current {
             return;
         }
         campaign.votes.record(from, granted);
         match campaign.votes.result(&self.members) {
+            VoteResult::Won if is_patient && !campaign.votes.silent(&self.members).is_empty() => {}
             VoteResult::Won => self.start_election(now, None, effects),
             VoteResult::Lost if self.suspect(now).is_none() => self.give_up_prevote(now),
             VoteResult::Lost | VoteResult::Pending => {}
@@ -201,7 +221,7 @@ impl Raft {
             self.is_grant_pending = true;
         } else if same && self.vote.candidate.is_none() && self.leader.is_none() && last >= self.last_promised() {
             self.become_follower(now, term, None, effects);
-            self.set_vote(Vote { term, candidate: Some(from) }, effects);
+            self.set_vote(now, Vote { term, candidate: Some(from) }, effects);
             self.is_grant_pending = true;
         } else {
             effects.messages.push((from, Message::VoteRejected { term: self.vote_durable.get().term }));
@@ -212,7 +232,12 @@ impl Raft {
     }
 
     pub(super) fn on_vote_reply(&mut self, now: Time, from: NodeId, granted: bool, effects: &mut Effects) {
-        let RoleState::Candidate(campaign) = &mut self.state else { return };
+        let RoleState::Candidate(campaign) = &mut self.state else {
+            if granted {
+                self.on_late_vote(now, from, effects);
+            }
+            return;
+        };
         // Vote requests leave only once this node's own vote is durable. An earlier reply belongs to no request.
         if *self.vote_durable.get() != self.vote {
             return;
@@ -253,16 +278,17 @@ impl Raft {
             leader.reads.reject_all(effects);
         }
         if term > self.vote.term {
-            self.set_vote(Vote { term, candidate: None }, effects);
+            self.set_vote(now, Vote { term, candidate: None }, effects);
         }
         self.leader = leader;
         self.state = RoleState::Follower(Follower::new(self.commit));
         self.reset_election_timer(now);
     }
 
-    fn set_vote(&mut self, vote: Vote, effects: &mut Effects) {
+    fn set_vote(&mut self, now: Time, vote: Vote, effects: &mut Effects) {
         assert!(vote.term > self.vote.term || self.vote.candidate.is_none(), "one vote per term");
         self.vote = vote;
+        self.vote_timing.begin_write(now);
         self.is_grant_pending = false;
         effects.vote = Some(vote);
     }

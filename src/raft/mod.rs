@@ -16,8 +16,8 @@
 //!
 //! # Where to read
 //! `election`, `follower` and `replication` (the leader) hold one role each. They use `progress` (the leader's view of
-//! one follower), `suspicion`, `membership`, `changes`, `read_index`, `transfer`, `recovery`, `local_log`, `terms` and
-//! `quorum`.
+//! one follower), `suspicion`, `slow_votes`, `membership`, `changes`, `read_index`, `transfer`, `recovery`,
+//! `local_log`, `terms` and `quorum`.
 //!
 //! *Sources.* Log matching, leader completeness and state-machine safety: Ongaro and Ousterhout, "In Search of an
 //! Understandable Consensus Algorithm" (2014). Pre-vote, check-quorum, transfer and read index: Ongaro's thesis.
@@ -40,6 +40,7 @@ mod read_index;
 mod recovery;
 mod replication;
 mod rest;
+mod slow_votes;
 pub(crate) mod succession;
 mod suspicion;
 mod terms;
@@ -63,6 +64,7 @@ pub use self::message::{Fitness, Message};
 pub use self::replication::COMMIT_NOTICE;
 use self::replication::Leader;
 pub(crate) use self::rest::RestingFollowers;
+use self::slow_votes::VoteTiming;
 use self::suspicion::LostLeader;
 use crate::limits::{NODE_ID_MAX, TERM_JUMP_MAX, TERM_REACH};
 use crate::timing::AdaptiveTimeout;
@@ -139,6 +141,7 @@ pub struct Raft {
     /// The current term and vote. `vote_durable` follows when the disk has confirmed it.
     vote: Vote,
     vote_durable: Durable<Vote>,
+    vote_timing: VoteTiming,
     /// Whether to report the vote to its candidate once it is durable.
     is_grant_pending: bool,
     log: LocalLog,
@@ -169,6 +172,8 @@ struct Timeouts {
     heartbeat: Duration,
     commit_notice: Duration,
     suspect_after: Option<Duration>,
+    /// The time that the target of a transfer gets to write its vote, in addition to the election timeout.
+    vote_allowance: Duration,
 }
 
 /// State that only one role has.
@@ -203,11 +208,13 @@ impl Raft {
                 heartbeat,
                 commit_notice: commit_notice.min(heartbeat),
                 suspect_after: None,
+                vote_allowance: Duration::ZERO,
             },
             peer_timeout: AdaptiveTimeout::new(election_timeout),
             random: Random::new(seed),
             vote,
             vote_durable: recovered.vote,
+            vote_timing: VoteTiming::default(),
             is_grant_pending: false,
             log: LocalLog::new(recovered.before, recovered.terms, recovered.last),
             commit: recovered.committed,
@@ -423,7 +430,7 @@ impl Raft {
             RoleState::PreCandidate(Campaign { retry_at, .. }) | RoleState::Candidate(Campaign { retry_at, .. })
                 if now >= retry_at =>
             {
-                self.request_votes(now, effects);
+                self.retry_campaign(now, effects);
             }
             _ => {}
         }

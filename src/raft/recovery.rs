@@ -37,6 +37,7 @@ impl Raft {
         let term = term.max(self.vote.term);
         if term > self.vote.term || self.vote.candidate.is_none() && term > Term(0) {
             self.vote = Vote { term, candidate: Some(self.id) };
+            self.vote_timing.forget_election();
             effects.vote = Some(self.vote);
         }
     }

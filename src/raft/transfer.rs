@@ -1,8 +1,10 @@
 //! Leadership transfer (Ongaro's thesis, 3.10). The leader rejects proposals, waits until the target has caught up, and
 //! asks it to start an election at once. If the target does not lead within an election timeout, this leader continues.
+//! A leader whose journal is slow waits longer.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use core::time::Duration;
 
 use super::effects::Effects;
 use super::message::{Fitness, Message};
@@ -129,13 +131,19 @@ impl Raft {
         follower.state == ProgressState::Replicate && now.since(follower.heard_at) <= 2 * self.timeouts.heartbeat
     }
 
+    /// Gives the target of each later transfer this much more time, because votes are slow to write. A leader that
+    /// continued meanwhile would make the target's log too short to win.
+    pub(crate) fn allow_for_vote(&mut self, allowance: Duration) {
+        self.timeouts.vote_allowance = allowance;
+    }
+
     pub(super) fn on_transfer(&mut self, now: Time, to: NodeId, effects: &mut Effects) {
         let RoleState::Leader(leader) = &mut self.state else { return };
         let is_follower = self.members.voters.contains(to) && leader.follower(to).is_some();
         if !is_follower || leader.transfer.is_some_and(|transfer| transfer.to == to) {
             return;
         }
-        let deadline = now.plus(self.timeouts.election);
+        let deadline = now.plus(self.timeouts.election + self.timeouts.vote_allowance);
         leader.transfer = Some(Transfer { to, deadline, is_sent: false });
         self.send_timeout_now(false, effects);
     }

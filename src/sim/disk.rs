@@ -81,6 +81,8 @@ pub(super) struct DiskState {
     pub(super) hung_until_ns: u64,
     /// Whether every operation takes a hundred times as long.
     pub(super) is_slow: bool,
+    /// The longest time that a write of the journal takes in addition. The shortest is half of that.
+    pub(super) journal_delay_ns: u64,
     pub(super) fail_next_op: bool,
     pub(super) no_space_next: bool,
     pub(super) corrupted: bool,
@@ -114,6 +116,7 @@ impl DiskState {
             last_entry: None,
             hung_until_ns: 0,
             is_slow: false,
+            journal_delay_ns: 0,
             fail_next_op: false,
             no_space_next: false,
             corrupted: false,
@@ -351,6 +354,9 @@ impl Environment {
         let is_spike = !self.calm && random.chance(plan.disk.spike_ppm);
         if is_spike || state.disk.is_slow {
             took *= 100;
+        }
+        if matches!(op, DiskOp::Journal(_)) && state.disk.journal_delay_ns > 0 {
+            took += random.between(state.disk.journal_delay_ns / 2, state.disk.journal_delay_ns);
         }
         let number = state.disk.next_op;
         state.disk.next_op += 1;

@@ -19,7 +19,7 @@ const TORN_RECORDS: usize = 3;
 impl Plan {
     /// Whether the run begins with any drill.
     pub fn has_drill(&self) -> bool {
-        self.has_disk_drill() || self.has_link_drill
+        self.has_disk_drill() || self.has_link_drill || self.slow_journal_ns.is_some()
     }
 
     /// Whether the run has the drill of disks. It follows the drill of failover, and the drill of narrow links. Only

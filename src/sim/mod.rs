@@ -16,6 +16,7 @@
 //! - `charters` gives the nodes unequal files, and shards of all purposes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
 //! - `link_drill` checks how fast a datagram link recovers, and `disk_drill` aims hangs and crashes.
+//! - `journal_drill` demands elections on disks that are slow to write a vote.
 //! - `oracle`, `history` and `proofs` check the results.
 //! - [`shrink`] looks for a shorter run with the same failure.
 //!
@@ -52,6 +53,7 @@ mod heartbeats;
 mod history;
 mod host;
 mod journal;
+mod journal_drill;
 mod level;
 mod lifelines;
 mod link_drill;

@@ -168,6 +168,8 @@ pub struct Plan {
     pub bandwidth: Option<super::BandwidthPlan>,
     /// The writers, if the run has any.
     pub writers: Option<super::WritersPlan>,
+    /// The longest write of a journal, if the run begins with the drill of slow journals.
+    pub(super) slow_journal_ns: Option<u64>,
     pub(super) profile: RunProfile,
     /// The simulated lane, and the number of lanes of a node.
     pub(super) lane: LaneId,
@@ -229,6 +231,7 @@ impl Plan {
             stores: None,
             bandwidth: None,
             writers: None,
+            slow_journal_ns: None,
             profile: RunProfile::draw(seed, bounds),
             lane: LaneId(0),
             lanes: 1,
@@ -251,6 +254,7 @@ impl Plan {
             leader_fault_ppm: 0,
             leader_isolation_ppm: 0,
             bandwidth: None,
+            slow_journal_ns: None,
             age: Default::default(),
             ..Plan::draw(seed, bounds)
         };
@@ -291,6 +295,7 @@ impl Plan {
         plan.draw_stores(bounds);
         plan.draw_bandwidth(bounds);
         plan.draw_writers(bounds);
+        plan.draw_journal_drill(bounds);
         plan.apply_bounds(bounds);
         plan
     }

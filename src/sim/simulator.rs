@@ -407,7 +407,7 @@ impl Simulator {
             peers: plan.members_of(node).filter(|&other| other != node).map(node_id).collect(),
             addresses: String::new(),
             lane: plan.lane,
-            balance_leaders: self.plan.bandwidth.is_none_or(|plan| !plan.has_drill),
+            balance_leaders: plan.bandwidth.is_none_or(|plan| !plan.has_drill) && plan.slow_journal_ns.is_none(),
             election_timeout: Duration::from_nanos(plan.election_ns),
             heartbeat: Duration::from_nanos(plan.heartbeat_ns),
             commit_notice: if plan.engine { Duration::ZERO } else { COMMIT_NOTICE },

@@ -83,7 +83,7 @@ struct Arguments {
     /// Runs only the seeds with writers
     #[arg(long)]
     writers: bool,
-    /// Runs only the seeds that begin with drills of failover, disks, progress or a link
+    /// Runs only the seeds that begin with drills of failover, disks, journals, progress or a link
     #[arg(long)]
     drills: bool,
     /// Continues after a violation

@@ -8,12 +8,14 @@
 //! down.
 
 pub(super) mod idle;
+mod journal;
 pub(super) mod space;
 pub(super) mod stall;
 mod streams;
 
 use core::time::Duration;
 
+use self::journal::JournalPace;
 use self::space::{SpaceWatch, report_due_releases};
 use self::streams::StreamFitness;
 use super::context::Context;
@@ -94,6 +96,7 @@ pub(crate) struct HealthCheck {
     backoff: Duration,
     next_commit_note: Time,
     next_commit_sample: Time,
+    journal: JournalPace,
     space: SpaceWatch,
     streams: StreamFitness,
 }
@@ -108,7 +111,10 @@ impl HealthCheck {
         let is_late = was_idle && now.since(self.next_at) >= heartbeat;
         (self.checked_at, self.next_at) = (now, now.plus(heartbeat));
 
-        let oldest = log.writer().oldest_write();
+        let (finished, is_writing) = log.writer().journal_progress();
+        self.journal.observe(finished, is_writing, passed, options.election_timeout);
+        let is_excused = log.writer().awaits_journal() && self.journal.is_on_time();
+        let oldest = log.writer().oldest_write().filter(|_| !is_excused);
         let is_same = oldest.is_some() && oldest == self.oldest_write;
         self.write_stall = if is_same { self.write_stall + passed } else { Duration::ZERO };
         self.behind_time =
@@ -128,7 +134,8 @@ impl HealthCheck {
         let grown = |so_far: Duration, is_bad: bool, most: Duration| {
             if is_bad { (so_far + passed).min(2 * most) } else { so_far.saturating_sub(passed) }
         };
-        self.slow_time = grown(self.slow_time, others == DisksAhead::Majority && log.is_saturated(), slow_max);
+        let is_slow = oldest.is_some() && others == DisksAhead::Majority && log.is_saturated();
+        self.slow_time = grown(self.slow_time, is_slow, slow_max);
         self.late_time = grown(self.late_time, is_late, late_max);
 
         let is_full = is_full(log);
@@ -189,7 +196,13 @@ impl HealthCheck {
             }
         }
         let before = self.impairment;
+        let allowance = self.journal.allowance();
         self.check(cx.now, was_idle, &cx.log, disks_ahead(shards, cx), &cx.options);
+        if self.journal.allowance() != allowance {
+            for shard in &mut *shards {
+                shard.raft.allow_for_vote(self.journal.allowance());
+            }
+        }
         if cx.admission.has_lost_log && self.impairment != Some(Impairment::DiskStalled) {
             self.impairment = Some(Impairment::LogDamaged);
         }

@@ -180,6 +180,12 @@ impl LogJournal {
         assert!(self.writing_for.take().is_some(), "a disk confirms only a write of the journal in flight");
     }
 
+    /// Returns the number of the last finished write, and whether another write is in flight.
+    pub(super) fn progress(&self) -> (u64, bool) {
+        let is_writing = self.writing_for.is_some();
+        (self.number - u64::from(is_writing), is_writing)
+    }
+
     /// Returns whether the batch with this sequence must wait for the journal.
     #[inline]
     pub(super) fn holds_back(&self, sequence: u64) -> bool {

@@ -74,6 +74,16 @@ impl BatchWriter {
         self.in_flight.oldest()
     }
 
+    /// Returns whether the oldest write that is not durable waits for the journal.
+    pub(crate) fn awaits_journal(&self) -> bool {
+        self.oldest_write().is_some_and(|sequence| self.journal.holds_back(sequence))
+    }
+
+    /// Returns the number of the journal's last finished write, and whether another write is in flight.
+    pub(crate) fn journal_progress(&self) -> (u64, bool) {
+        self.journal.progress()
+    }
+
     /// Returns the sequence of the write that has the last appended record.
     pub(crate) fn newest_write(&self) -> u64 {
         self.open_batch.as_ref().map_or(self.head.sequence, |open| open.sequence)

@@ -524,6 +524,10 @@ impl Cluster {
 }
 
 impl Node {
+    pub(super) fn is_writing(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
     fn append(&mut self, truncate_after: Option<Index>, items: &[Item]) {
         if let Some(index) = truncate_after {
             self.log.truncate(index.0 as usize);

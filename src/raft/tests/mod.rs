@@ -5,6 +5,7 @@ mod beginnings;
 mod cluster;
 mod malformed;
 mod random;
+mod slow_votes;
 mod transcripts;
 mod waits;
 
