@@ -162,43 +162,72 @@ impl EngineCluster {
         }
     }
 
-    fn leader(&mut self) -> Option<u32> {
+    fn leader(&self) -> Option<u32> {
         let mut nodes = self.nodes.iter();
         nodes.find(|(_, node)| node.stream.role().is_some_and(|role| role.role == Role::Leader)).map(|(&id, _)| id)
+    }
+
+    fn await_leader(&mut self) -> u32 {
+        self.poll_until("there is a leader", |_| (), |nodes| nodes.leader().is_some());
+        self.leader().unwrap()
     }
 
     fn register(&mut self) {
         let mut is_registered = false;
         while !is_registered {
-            self.poll_until("there is a leader", |_| (), |nodes| nodes.leader().is_some());
-            let leader = self.leader().unwrap();
+            let leader = self.await_leader();
             let stream = &mut self.nodes.get_mut(&leader).unwrap().stream;
             stream.attachment().stream_request(StreamRequest::Register(SHARD)).unwrap();
-            let ended = std::cell::Cell::new(None);
-            let note = |outcome| ended.set(Some(matches!(outcome, Outcome::Committed { .. })));
-            self.poll_until("the registration has an outcome", note, |_| ended.get().is_some());
-            is_registered = ended.get() == Some(true);
+            is_registered = matches!(self.await_outcome("the registration has an outcome"), Outcome::Committed { .. });
         }
     }
 
-    /// Submits records one after another and waits for each commit.
+    /// Submits records one after another and waits for each commit, whichever node leads.
     fn submit(&mut self, count: u64) {
         for _ in 0..count {
-            let is_open = |nodes: &mut EngineCluster| nodes.nodes.values().any(|node| node.stream.may_submit());
-            self.poll_until("the stream accepts records", |_| (), is_open);
-            let node = self.nodes.values_mut().find(|node| node.stream.may_submit()).unwrap();
-            let epoch = node.stream.role().unwrap().epoch;
-            let stamp = Stamp::new(epoch, Timestamp(self.expected.records + 1));
-            let bytes = record(7, stamp.timestamp.0, RECORD_BYTES);
-            node.stream.attachment().submit(&bytes, stamp.timestamp, stamp.epoch, Acks::Quorum).unwrap();
-            let committed = std::cell::Cell::new(false);
-            let note = |outcome| {
-                assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
-                committed.set(true);
-            };
-            self.poll_until("the record is committed", note, |_| committed.get());
-            self.expected.apply(stamp, &bytes);
+            let until = Instant::now() + PATIENCE;
+            while let Err(outcome) = self.try_commit() {
+                assert!(Instant::now() < until, "record {}: {outcome:?}", self.expected.records + 1);
+            }
         }
+    }
+
+    /// Submits the next record once. Returns its outcome if it has not committed, so that no replica may apply it.
+    ///
+    /// These logs are full until their nodes have learned of a checkpoint. A full leader passes the lead to a node with
+    /// room, which ends the epoch.
+    fn try_commit(&mut self) -> Result<(), Outcome> {
+        let is_open = |nodes: &mut EngineCluster| nodes.nodes.values().any(|node| node.stream.may_submit());
+        self.poll_until("the stream accepts records", |_| (), is_open);
+        let node = self.nodes.values_mut().find(|node| node.stream.may_submit()).unwrap();
+        let stamp = Stamp::new(node.stream.role().unwrap().epoch, Timestamp(self.expected.records + 1));
+        let bytes = record(7, stamp.timestamp.0, RECORD_BYTES);
+        node.stream.attachment().submit(&bytes, stamp.timestamp, stamp.epoch, Acks::Quorum).unwrap();
+        match self.await_outcome("the record has an outcome") {
+            Outcome::Committed { .. } => {}
+            Outcome::Unknown if self.outlives_its_epoch(stamp) => {}
+            outcome @ (Outcome::NotLeader { .. }
+            | Outcome::EpochClosed { .. }
+            | Outcome::LogFull
+            | Outcome::Unknown) => return Err(outcome),
+            outcome => panic!("{stamp}: {outcome:?}"),
+        }
+        self.expected.apply(stamp, &bytes);
+        Ok(())
+    }
+
+    /// Waits for the outcome of the only request in flight.
+    fn await_outcome(&mut self, what: &str) -> Outcome {
+        let ended = std::cell::Cell::new(None);
+        self.poll_until(what, |outcome| ended.set(Some(outcome)), |_| ended.get().is_some());
+        ended.get().unwrap()
+    }
+
+    /// Waits until a replica has replayed the epoch of the last submit. Returns whether it has applied that record.
+    fn outlives_its_epoch(&mut self, stamp: Stamp) -> bool {
+        let has_replayed = |node: &EngineNode| node.replica.watermark().epoch > stamp.epoch;
+        self.poll_until("the epoch has ended", |_| (), |nodes| nodes.nodes.values().any(has_replayed));
+        self.nodes.values().any(|node| node.table.last == stamp)
     }
 
     fn await_equal_tables(&mut self) {
@@ -218,7 +247,7 @@ fn node_that_was_away_for_two_laps_begins_with_a_checkpoint() {
     nodes.register();
     nodes.submit(CHECKPOINT_RECORDS / 2);
     nodes.await_equal_tables();
-    let leader = nodes.leader().unwrap();
+    let leader = nodes.await_leader();
     let away = (1..=NODES).find(|&id| id != leader).unwrap();
     assert_eq!(nodes.nodes[&away].saved, 0, "its engine has saved a checkpoint");
     nodes.nodes.remove(&away).unwrap().stop();
@@ -245,6 +274,25 @@ fn node_that_was_away_for_two_laps_begins_with_a_checkpoint() {
     while let Some((_, node)) = nodes.nodes.pop_first() {
         node.stop();
     }
+}
+
+/// The leader's log is half as long as the others, so it is full before the first checkpoint is due.
+#[test]
+fn records_commit_once_although_a_full_log_moves_the_lead() {
+    let mut cluster = EngineCluster::create("checkpoints-full-leader", 1);
+    cluster.reconfigure(NODE, |config| config.log.capacity_mib = Some(CAPACITY_MIB / 2)).unwrap();
+    let mut nodes = EngineCluster::start_nodes(cluster, NODES);
+    for node in nodes.nodes.values_mut() {
+        node.saved = 2 * CHECKPOINT_RECORDS;
+    }
+    nodes.register();
+    let mut client = Client::connect(nodes.cluster.client_options()).unwrap();
+    wait_for("node 1 leads", || client.transfer(SHARD, NODE, PATIENCE).is_ok());
+    nodes.poll_until("its stream accepts records", |_| (), |nodes| nodes.nodes[&NODE.0].stream.may_submit());
+    let epoch = nodes.nodes[&NODE.0].stream.role().unwrap().epoch;
+    nodes.submit(3 * CHECKPOINT_RECORDS);
+    assert!(nodes.expected.last.epoch > epoch, "the lead has not moved");
+    nodes.await_equal_tables();
 }
 
 pub(crate) fn back_up(config: &Config, directory: &Path) -> Result<backup::Backup, String> {
@@ -489,7 +537,7 @@ fn node_with_a_new_disk_begins_with_a_checkpoint() {
     nodes.register();
     nodes.submit(TWO_LAPS);
     nodes.await_equal_tables();
-    let leader = nodes.leader().unwrap();
+    let leader = nodes.await_leader();
     let lost = (1..=NODES).find(|&id| id != leader).unwrap();
     nodes.nodes.remove(&lost).unwrap().stop();
     fs::remove_dir_all(&nodes.cluster.config(NodeId(lost)).data_dir).unwrap();
