@@ -190,8 +190,9 @@ impl fmt::Display for SubmitOutcome {
                      \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
                      A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`. \
                      The streams of a takeover take stamped records only from its engines, and a cluster with \
-                     `engine.bundles` has no raw streams. A shard may refuse plain records that a checkpoint would \
-                     drop. `plimsoll charter` shows the owner of each shard"
+                     `engine.bundles` has no raw streams. Beside a takeover, a checkpoint would drop plain records; keep \
+                     such data in a state machine or a Kafka topic, in a shard of its own. `plimsoll charter` shows the owner \
+                     of each shard"
                 )
             }
             SubmitOutcome::Withdrawn => {

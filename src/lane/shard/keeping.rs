@@ -103,8 +103,7 @@ impl Shard {
             Request::Submit(submit) | Request::Shrink(submit) => match submit.session {
                 STATE_SESSION => ShardUse::State,
                 _ if is_remote()
-                    && (submit.timestamp.0 > 0
-                        || self.keeper.refuses_plain_records(cx.has_bundles(), cx.expects_takeover())) =>
+                    && (submit.timestamp.0 > 0 || self.keeper.refuses_plain_records(cx.expects_takeover())) =>
                 {
                     ShardUse::Stamp
                 }

@@ -156,11 +156,25 @@ fn no_command_ends_the_checkpoints_of_a_takeover() {
 }
 
 #[test]
-fn saved_shard_beside_a_takeover_refuses_plain_records() {
+fn plain_record_that_a_takeover_would_drop_is_refused() {
     let plain = Request::Submit(SubmitRequest { shard: SHARD, timestamp: Timestamp(0), ..submit(1, b"plain") });
-    for (purpose, expected) in [(Purpose::Stream, '+'), (Purpose::Takeover, 'F')] {
+    // The purpose, whether a takeover has attached, a change of the charter, the client, and the result.
+    let cases = [
+        (Purpose::Takeover, true, None, REMOTE, 'F'),
+        (Purpose::Takeover, true, Some(CharterChange::Keep), REMOTE, 'F'),
+        (Purpose::Takeover, true, None, ALICE, '+'),
+        (Purpose::Open, true, None, REMOTE, 'F'),
+        (Purpose::Open, true, Some(CharterChange::DropOldest), REMOTE, '+'),
+        (Purpose::Open, false, None, REMOTE, '+'),
+        (Purpose::Machine, true, None, REMOTE, '+'),
+        (Purpose::Stream, false, Some(CharterChange::Keep), REMOTE, '+'),
+    ];
+    for case @ (purpose, has_takeover, change, client, expected) in cases {
         let mut bench = Bench::with_purpose(purpose, true);
-        assert_eq!([bench.try_request(REMOTE, plain), bench.try_change(CharterChange::Keep)], ['+'; 2]);
-        assert_eq!(bench.try_request(REMOTE, plain), expected);
+        bench.lane.context.streams.as_ref().unwrap().table.has_takeover.store(has_takeover, Ordering::Relaxed);
+        if let Some(change) = change {
+            assert_eq!(bench.try_change(change), '+', "{case:?}");
+        }
+        assert_eq!(bench.try_request(client, plain), expected, "{case:?}");
     }
 }

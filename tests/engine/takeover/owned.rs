@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use plimsoll::client::Submit;
 use plimsoll::engine::{OwnedStream, SubmitFate, SubmitRefusal};
 use plimsoll::types::Stamp;
 use rustix::process::Signal;
@@ -166,17 +165,22 @@ fn owned_stream_survives_a_kill_of_its_node() {
 
 #[test]
 fn leader_passes_the_entries_of_other_clients_between_its_own() {
-    let cluster = with_streams("owned-foreign", small(1, 1));
-    let members = [Member::start(&cluster, 1, |_| {})];
+    let mut cluster = with_streams("owned-foreign", small(1, 1));
+    start_with_sockets(&mut cluster);
+    let members = [Member::attach(&cluster, 1, |_| {})];
     let takeover = &members[0].takeover;
     let mut stream = takeover.own_stream(SHARD).unwrap();
     let mut client = Client::connect(cluster.client_options()).unwrap();
+    // The shard refuses plain records from the network.
+    let mut ring = attach(|| Attachment::connect(socket(&cluster), options(&cluster, 8)));
     for _ in 0..20 {
         commit_owned(&members, &mut stream, b"own");
-        client.submit(Submit::new(SHARD, b"no stamp")).unwrap();
-        // A cluster with bundles refuses that record, but a change of the charter appends an entry.
         if cluster.config(NODE).engine.bundles {
+            // A change of the charter appends an entry.
             client.change_charter(SHARD, client::CharterChange::Keep, PATIENCE).unwrap();
+        } else {
+            ring.submit(b"no stamp", Timestamp(0), Epoch(0), Acks::Quorum).unwrap();
+            drain(&mut ring);
         }
         takeover.confirm_read(PATIENCE).unwrap();
     }

@@ -86,10 +86,8 @@ impl ShardKeeper {
     }
 
     /// Returns whether the shard refuses plain records, because a takeover's checkpoint would drop them unsaved.
-    /// Programs of earlier releases may rely on such records, but know neither bundles nor a pinned rule.
-    pub(crate) fn refuses_plain_records(&self, has_bundles: bool, expects_takeover: bool) -> bool {
-        (has_bundles || self.in_force().is_pinned && expects_takeover)
-            && self.in_force().rule() == KeepRule::Checkpointed
+    pub(crate) fn refuses_plain_records(&self, expects_takeover: bool) -> bool {
+        expects_takeover && self.in_force().rule() == KeepRule::Checkpointed
     }
 
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, shard 0
