@@ -16,7 +16,6 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::survey::WARNING_TICKS;
 use crate::lane::context::Context;
 use crate::lane::context::streams::LaneStreams;
 use crate::lane::shard::Shard;
@@ -29,6 +28,9 @@ use crate::types::{EntryId, Index, NodeSet, ShardId};
 
 /// Ticks after which a shard accepts the base of a peer, although other peers may still have the entries.
 const BASE_TICKS: u32 = 2;
+
+/// Ticks after which the operator learns whose answers are missing.
+pub(super) const WARNING_TICKS: u32 = 10;
 
 /// Ticks without a copy after which a sketch names an uncommitted entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;

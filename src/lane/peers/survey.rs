@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::shard_survey::ShardSurvey;
+use super::shard_survey::{ShardSurvey, WARNING_TICKS};
 use crate::io::PeerTransport;
 use crate::lane::context::Context;
 use crate::lane::shard::{Shard, position_of};
@@ -22,10 +22,7 @@ const FRAMES_PER_TURN: usize = 64;
 /// Maximum number of questions of peers that wait for an answer. Peers repeat the others.
 const QUESTIONS_MAX: usize = 4096;
 
-/// Ticks after which the operator learns whose answers are missing.
-pub(super) const WARNING_TICKS: u32 = 10;
-
-/// Ticks between two such warnings.
+/// Ticks between two warnings of missing answers.
 const REMINDER_TICKS: u32 = 600;
 
 /// Ticks after which peers answer again, because a change of members may have removed the voter that is missing.

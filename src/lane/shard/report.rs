@@ -8,7 +8,7 @@ use crate::lane::context::Context;
 use crate::limits::{BLOCK_BYTES_MAX, LOG_FORMAT_VERSION};
 use crate::log::{NoRoom, RecordClass};
 use crate::raft::Fitness;
-use crate::types::{NodeSet, ShardId};
+use crate::types::ShardId;
 use crate::wire::client::{HealthReport, Symptom};
 
 impl Shard {
@@ -16,8 +16,7 @@ impl Shard {
     pub(crate) fn health_report<P: Platform>(&self, cx: &Context<P>) -> HealthReport {
         let Shard { raft, commit_samples: samples, .. } = self;
         let members = raft.members();
-        let peers = cx.options.peers.iter().copied();
-        let connected: NodeSet = peers.filter(|peer| cx.connected_peers.store_tag(*peer).is_some()).collect();
+        let connected = cx.connected_peers.connected().intersection(cx.options.peers.iter().copied().collect());
         let is_behind = samples.is_behind(raft, self.pending.durable());
         let mut report = HealthReport {
             voters: members.voters,
