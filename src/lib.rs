@@ -154,7 +154,7 @@ pub mod node;
 pub mod types;
 pub mod watermark;
 
-// Internal modules. The commands, the benchmarks and programs of earlier releases use them.
+// Internal modules. The commands, the benchmarks and the tests use them.
 // `RUSTDOCFLAGS="--cfg internals" cargo doc` shows them.
 
 #[cfg(feature = "client")]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Config, ConfigError, check_range, invalid};
+use super::{ConfigError, check_range, invalid};
 
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
@@ -67,13 +67,6 @@ impl EngineConfig {
     /// Returns [`EngineConfig::epoch_grace_ms`] as a duration.
     pub fn epoch_grace(&self) -> Duration {
         Duration::from_millis(self.epoch_grace_ms.into())
-    }
-}
-
-impl Config {
-    /// Refuses a way back beside bundles, which no earlier release reads.
-    pub(super) fn check_bundles(&self) -> Result<(), ConfigError> {
-        Ok(())
     }
 }
 

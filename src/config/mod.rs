@@ -297,7 +297,6 @@ impl Config {
         self.udp.check()?;
         self.cpu.check(self.lanes)?;
         self.engine.check()?;
-        self.check_bundles()?;
         self.rdma.check()?;
         self.admin.listen.map_or(Ok(()), |listen| self.check_listener("admin.listen", listen))?;
         self.kafka.check(self)?;

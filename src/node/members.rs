@@ -144,6 +144,5 @@ fn align_shard(
     if let (Some(Refusal::NoMajority(_)), Some(why)) = (status.refusal, status.describe_refusal()) {
         return Err(why.to_string());
     }
-    // Leaders of an earlier release state no directories.
-    Ok(status.is_settled && (status.directories == first.directories || status.directories == 0))
+    Ok(status.is_settled && status.directories == first.directories)
 }

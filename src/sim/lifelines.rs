@@ -1,4 +1,4 @@
-//! The lifelines of the simulated nodes, with true and false signals. Some nodes hold none, like an earlier release.
+//! The lifelines of the simulated nodes, with true and false signals. Some nodes hold none, as on an old kernel.
 
 use super::environment::{Environment, NodeInput, SimEvent};
 use super::net::node_id;

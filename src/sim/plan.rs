@@ -179,7 +179,7 @@ pub struct Plan {
     /// Whether the disks that rot have flipped bits in their batches.
     pub(super) flips_bits: bool,
     pub(super) age: ClusterAge,
-    /// Whether an operator changes charters. No node then runs an earlier release or loses its journal.
+    /// Whether an operator changes charters. No node then loses its journal.
     pub(super) is_charter_run: bool,
     /// Whether the run measures times in a rack.
     pub(super) is_rack: bool,

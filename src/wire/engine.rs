@@ -5,16 +5,15 @@
 //!      8 first  u64  1: the note; 2, 3: the token of the engine's round
 //!     16 second u64  1: a number that changes with the sender's newest checkpoint; 2: the sender's term;
 //!                    3: the read index, 0 if the sender has none
-//!     24 shard  u64  2: the stream; 0 before wire version 7
-//!     32 progress    1: the 16 bytes of `EngineProgress`; 0 before wire version 7
+//!     24 shard  u64  2: the stream
+//!     32 progress    1: the 16 bytes of `EngineProgress`
 //!     48 crc    u64  CRC32C of the body
 //!
-//! body               1: an `EngineCard` without its last zeros; empty before wire version 7
+//! body               1: an `EngineCard` without its last zeros
 //!
 //! note bits 0 to 7   0 absent, 1 loading, 2 behind, 3 ready, 4 leading
 //!      bits 8 to 13, and 24 to 31: the flags of `EngineNote`, in their order; readers ignore other bits
 //! ```
-//! A peer gets this frame only if it speaks wire version 5.
 
 mod digests;
 mod figures;
@@ -29,7 +28,7 @@ use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};
 
-/// The bits of the flags in a note. A lease has the bits from 24 on only since wire version 7.
+/// The bits of the flags in a note.
 const FLAG_BITS: [u32; 14] = [8, 9, 10, 11, 12, 13, 24, 25, 26, 27, 28, 29, 30, 31];
 
 /// The state of the engine beside a node.
@@ -139,8 +138,8 @@ pub(crate) struct EngineSurvey {
     pub(crate) leading: NodeSet,
     /// Voters whose engine has caught up and may lead.
     pub(crate) eligible: NodeSet,
-    /// Connected peers of an earlier release, which say nothing about their engines.
-    pub(crate) unknown: NodeSet,
+    /// Keeps the later fields in their places.
+    reserved: u64,
     pub(crate) savers: NodeSet,
     pub(crate) awaiting_turn: NodeSet,
     pub(crate) saving: NodeSet,

@@ -5,7 +5,7 @@
 //!      1 reserved   7 B      0
 //!      8 shards     7 x u64  bit n of word w in row r: the lane's shard number 448 r + 64 w + n, counted from 0
 //! ```
-//! A frame has as many rows as the lane's shards need. Only peers of wire version 4 or later get this frame.
+//! A frame has as many rows as the lane's shards need.
 
 use super::DecodeError;
 use super::frame::{self, FrameBuilder, FrameKind};

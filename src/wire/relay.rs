@@ -4,7 +4,6 @@
 //! row  0 checksum  u32  CRC32C of the message, which is the body
 //!      4 reserved       0
 //! ```
-//! A peer gets this frame only if it speaks wire version 4.
 
 use alloc::vec::Vec;
 

@@ -198,10 +198,6 @@ impl<'de> Deserializer<'de> for KeyValue<'_> {
         known_keys: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, ValueError> {
-        // Earlier releases take a list for the values of the keys, in their order.
-        if self.value.get_ref().is_array() {
-            return self.deserialize_seq(visitor);
-        }
         let table = self.table()?;
         let Some(unknown) = table.keys().find(|name| !known_keys.contains(&&**name.get_ref())) else {
             return self.visit_table(table, visitor);

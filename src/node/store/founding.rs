@@ -1,6 +1,6 @@
 //! The founding of this node's cluster, and the runs of its peers, as the node shares and saves them.
 //!
-//! They are in `history.toml`. Earlier releases ignore that file, and a directory without it learns its content anew.
+//! They are in `history.toml`. A directory without that file learns its content anew.
 
 use std::io;
 use std::path::{Path, PathBuf};

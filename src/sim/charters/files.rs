@@ -18,7 +18,7 @@ pub(in crate::sim) struct NodeFile {
 impl NodeFile {
     pub(in crate::sim) fn draw(plan: &Plan, node: usize) -> NodeFile {
         let random = &mut Random::new(plan.seed ^ 0x736c_6970);
-        // The file of a single member is all files, and an earlier release states none.
+        // The file of a single member is all files.
         let has_other_files = plan.voters > 1 && !plan.changes_members;
         let is_wrong = has_other_files && random.chance(SLIPS_PPM) && random.below(plan.nodes as u64) == node as u64;
         let reclaim = if is_wrong { Reclaim::Oldest } else { plan.disk.reclaim };

@@ -1,6 +1,5 @@
-//! The requests of an engine's takeover to its own node. Both go to shard 0, and exist since wire version 5. Since
-//! version 7, a confirmation may go to any stream, and a lease has the bits of `saves.rs` and a [`LeaseReport`] as
-//! its body.
+//! The requests of an engine's takeover to its own node. A lease goes to shard 0, and has the bits of `saves.rs` and a
+//! [`LeaseReport`] as its body. A confirmation may go to any stream.
 //!
 //! ```text
 //! 25 lease    position: the note (`wire/engine.rs`); session: the timeout in ns; serial: the patience in ns;
@@ -21,7 +20,7 @@ use crate::wire::engine::{
     AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey,
 };
 
-/// The body of a lease, without its last zeros. It is empty for a node before wire version 7, which rejects a body.
+/// The body of a lease, without its last zeros.
 #[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct LeaseReport {
@@ -40,7 +39,7 @@ impl LeaseReport {
     }
 }
 
-/// The body of the answer to a lease. Before wire version 7, it has only the first field.
+/// The body of the answer to a lease.
 #[derive(Clone, Copy, Debug, Default, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct LeaseAnswer {
@@ -61,9 +60,8 @@ pub(crate) struct LeaseAnswer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseRequest {
     pub(crate) note: EngineNote,
-    /// Empty for a node before wire version 7, which rejects unknown bits.
     pub(crate) saves: SaveReport,
-    /// The number of shards that the engine needs as streams. 0 before wire version 7.
+    /// The number of shards that the engine needs as streams. A library before 0.1.3 states 0.
     pub(crate) stream_shards: u32,
     /// The time after which the lease ends, unless it is renewed.
     pub(crate) timeout: Duration,

@@ -1,7 +1,7 @@
 //! The request that appends a record. [`super`] documents its layout.
 //!
 //! A part of a stored state is a submit, too. If its timestamp is not 0, the leader answers `Busy` if the shard has a
-//! part at that index or after it. The entry's timestamp is 0. Leaders of release 0.1.1 do not check that.
+//! part at that index or after it. The entry's timestamp is 0.
 
 use super::{RequestRow, SUBMIT};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
