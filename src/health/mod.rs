@@ -18,13 +18,10 @@ pub(crate) use self::verdict::{Occurrence, Verdict};
 use crate::raft::succession::{self, Contender, EngineRank, HandoverReason};
 use crate::raft::{Fitness, Role};
 use crate::types::{Index, NodeId, NodeSet, ShardId};
-use crate::wire::client::{HealthReport, ShardMembers, ShardStatus, Symptom};
+use crate::wire::client::{HealthReport, ShardStatus, Symptom};
 
 /// Used part of a log, in thousandths, from which on it is reported.
 pub(crate) const LOG_USED_NOTICE: u16 = 500;
-
-/// Used part of a log, in thousandths, at which every leader rejects submits. Short logs are full earlier.
-const LOG_USED_FULL: u16 = 870;
 
 /// Used part of the Kafka catalog's room for offsets, in thousandths, from which on it is reported.
 const CATALOG_USED_NOTICE: u64 = 750;
@@ -37,8 +34,7 @@ const CATALOG_USED_FULL: u64 = 980;
 pub(crate) struct Witness {
     pub(crate) node: NodeId,
     pub(crate) status: ShardStatus,
-    /// `None` if the node's wire version has no such report.
-    pub(crate) report: Option<HealthReport>,
+    pub(crate) report: HealthReport,
 }
 
 /// Everything that a caller knows about one shard.
@@ -56,8 +52,6 @@ pub(crate) struct ShardEvidence<'a> {
     pub(crate) foreign: NodeSet,
     /// Nodes whose certificate expires soon.
     pub(crate) expiring: NodeSet,
-    /// The members according to a leader without a report.
-    pub(crate) members: Option<ShardMembers>,
     /// An index that was committed before the witnesses were asked.
     pub(crate) committed_before: Index,
 }
@@ -74,7 +68,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
         Some(follower) => {
             // A leader steps down without a majority, so a follower that hears one vouches for the commits.
             assess_self_reports(evidence, &mut verdict);
-            verdict.blame(Problem::Rejected, follower.report.unwrap_or_default().rejected);
+            verdict.blame(Problem::Rejected, follower.report.rejected);
             verdict.note(Problem::Changing, follower.has(Symptom::Changing));
         }
         None => {
@@ -99,7 +93,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
 /// Returns the voters that could take the shard over from its leader now. Empty if no leader has answered.
 pub(crate) fn successors(evidence: &ShardEvidence<'_>, verdict: &Verdict) -> NodeSet {
     let Some(leader) = evidence.best_witness().filter(|witness| witness.leads()) else { return NodeSet::default() };
-    let report = leader.report.unwrap_or_else(|| evidence.infer_report(leader));
+    let report = leader.report;
     let unable = verdict.blamed_for([
         Problem::Unreachable,
         Problem::EntriesLost,
@@ -173,7 +167,8 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));
     verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
     let Some(witness) = evidence.best_witness().filter(|witness| witness.has(Symptom::HasTakeover)) else { return };
-    let (Some(report), Some(leader)) = (witness.report, witness.status.leader) else { return };
+    let Some(leader) = witness.status.leader else { return };
+    let report = witness.report;
     let engines = report.engines;
     let is_leading = engines.leading.contains(leader);
     verdict.note(Problem::NoEngine, !is_leading);
@@ -192,7 +187,7 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.note(Problem::KafkaCatalogFull, catalog_permille >= CATALOG_USED_FULL);
     verdict.note(Problem::KafkaCatalogFilling, (CATALOG_USED_NOTICE..CATALOG_USED_FULL).contains(&catalog_permille));
     for witness in evidence.witnesses {
-        let Some(HealthReport { gateway, members, connected, .. }) = witness.report else { continue };
+        let HealthReport { gateway, members, connected, .. } = witness.report;
         let is_filling = witness.status.log_used_permille >= LOG_USED_NOTICE;
         verdict.note(Problem::KafkaRetention, gateway.retention_ms > 0 && is_filling);
         for (problem, peers) in
@@ -210,11 +205,8 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 /// Notes the witnesses whose own log says that they do not count. A leader's log would be more recent.
 fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::Behind, evidence.behind_by_own_report());
-    verdict.blame(Problem::NoMember, evidence.select(|it| it.report.is_some_and(|own| !own.members.contains(it.node))));
-    verdict.blame(
-        Problem::OtherDirectory,
-        evidence.select(|it| it.report.is_some_and(|own| own.strangers.contains(it.node))),
-    );
+    verdict.blame(Problem::NoMember, evidence.select(|it| !it.report.members.contains(it.node)));
+    verdict.blame(Problem::OtherDirectory, evidence.select(|it| it.report.strangers.contains(it.node)));
 }
 
 /// Notes missing links, preferred links and lifelines between members, unless a problem of either end explains that.
@@ -229,7 +221,7 @@ fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     ];
     let explained = verdict.blamed_for(explained);
     for witness in evidence.witnesses.iter().filter(|witness| !explained.contains(witness.node)) {
-        let Some(report) = witness.report else { continue };
+        let report = witness.report;
         let others = report.members.difference(only(witness.node));
         verdict.blame(Problem::Unlinked, others.difference(report.connected).difference(explained));
         let linked = others.intersection(report.connected).difference(explained);
@@ -245,7 +237,7 @@ fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 
 /// Judges the members, the commits and the margin of a shard whose leader has answered.
 fn assess_leader(evidence: &ShardEvidence<'_>, leader: &Witness, verdict: &mut Verdict) {
-    let report = leader.report.unwrap_or_else(|| evidence.infer_report(leader));
+    let report = leader.report;
     let lagging = assess_followers(evidence, leader, &report, verdict);
     verdict.note(Problem::Changing, report.has(Symptom::Changing));
     verdict.blame(Problem::ReclaimDiffers, report.other_reclaim);
@@ -256,9 +248,7 @@ fn assess_leader(evidence: &ShardEvidence<'_>, leader: &Witness, verdict: &mut V
     let writing = report.heard.union(only(leader.node)).difference(frozen);
     let full = verdict.blamed_for([Problem::LogFull]);
     if spare_voters(&report, writing).is_none() {
-        // An inferred report rests on the caller's own connections.
-        let is_certain = leader.report.is_some() || evidence.silent.is_empty();
-        verdict.note(if is_certain { Problem::NoMajority } else { Problem::NoLeaderReached }, true);
+        verdict.note(Problem::NoMajority, true);
     } else if report.has(Symptom::NoSoundLog) {
         verdict.note(Problem::NoSoundLog, true);
     } else if full.contains(leader.node) && !has_successor_with_room(&report, leader.node, full) {
@@ -304,9 +294,7 @@ fn assess_followers(
         verdict.blame(problem, nodes.difference(blamed));
         blamed = blamed.union(nodes);
     }
-    if leader.report.is_some() {
-        verdict.blame(Problem::OutOfReach, evidence.silent.intersection(report.heard));
-    }
+    verdict.blame(Problem::OutOfReach, evidence.silent.intersection(report.heard));
     blamed
 }
 
@@ -326,10 +314,7 @@ impl Witness {
     }
 
     fn has(&self, symptom: Symptom) -> bool {
-        match self.report {
-            Some(report) => report.has(symptom),
-            None => symptom == Symptom::LogFull && self.status.log_used_permille >= LOG_USED_FULL,
-        }
+        self.report.has(symptom)
     }
 }
 
@@ -339,7 +324,7 @@ impl ShardEvidence<'_> {
     }
 
     fn behind_by_own_report(&self) -> NodeSet {
-        self.select(|witness| witness.report.is_some_and(|own| own.behind.contains(witness.node)))
+        self.select(|witness| witness.report.behind.contains(witness.node))
     }
 
     /// Returns the witnesses without any entry, if entries are committed.
@@ -348,7 +333,7 @@ impl ShardEvidence<'_> {
     }
 
     fn reports(&self) -> impl Iterator<Item = &HealthReport> {
-        self.witnesses.iter().filter_map(|witness| witness.report.as_ref())
+        self.witnesses.iter().map(|witness| &witness.report)
     }
 
     /// Returns the leader of the highest term, or else a node that follows it.
@@ -361,15 +346,13 @@ impl ShardEvidence<'_> {
     fn follows_live_leader(&self, follower: &Witness) -> bool {
         let Some(leader) = follower.status.leader else { return false };
         let denies = |it: &Witness| it.node == leader && it.status.term >= follower.status.term && !it.leads();
-        // A removed node without a report names its last leader for ever.
-        let may_be_outdated = follower.report.is_none() && self.down.contains(leader);
-        !may_be_outdated && !self.witnesses.iter().any(denies)
+        !self.witnesses.iter().any(denies)
     }
 
     /// Returns whether the nodes that nothing is known about could have a leader of their own.
     fn may_have_unseen_majority(&self) -> bool {
         let newest = self.witnesses.iter().max_by_key(|witness| witness.status.last);
-        let named = newest.and_then(|witness| witness.report).map(|report| report.voters);
+        let named = newest.map(|witness| witness.report.voters);
         let voters = named.filter(|voters| !voters.is_empty()).unwrap_or(self.nodes);
         voters.difference(self.select(|_| true)).difference(self.down).len() >= voters.majority()
     }
@@ -379,25 +362,8 @@ impl ShardEvidence<'_> {
         let remaining = sound.difference(only(leader.node));
         remaining.intersection(report.voters).iter().any(|candidate| {
             let witness = self.witnesses.iter().find(|witness| witness.node == candidate);
-            let links = witness.and_then(|witness| witness.report).map_or(remaining, |own| own.connected);
+            let links = witness.map_or(remaining, |witness| witness.report.connected);
             spare_voters(report, remaining.intersection(links).union(only(candidate))).is_some()
         })
-    }
-
-    /// Derives the report of a leader that gives none, from the status of all nodes.
-    fn infer_report(&self, leader: &Witness) -> HealthReport {
-        let ShardStatus { term, leader: named, .. } = leader.status;
-        let following = self.select(|witness| (witness.status.term, witness.status.leader) == (term, named));
-        let mut report = HealthReport {
-            voters: self.members.map_or(self.nodes, |members| members.voters),
-            outgoing: self.members.map(|members| members.outgoing).unwrap_or_default(),
-            members: self.members.map_or(self.nodes, |members| members.all()),
-            // The leader would step down without a majority, so a node that may be running counts.
-            heard: following.union(self.silent.difference(self.down)).difference(only(leader.node)),
-            behind: self.select(|witness| witness.status.durable < self.committed_before),
-            ..HealthReport::default()
-        };
-        report.note(Symptom::Changing, self.members.is_some_and(|members| !members.is_settled));
-        report
     }
 }

@@ -18,7 +18,7 @@ pub(crate) fn follower(node: u32) -> Witness {
     let status = ShardStatus { role: Role::Follower, leader: Some(NodeId(2)), ..ShardStatus::of_leader(4, 100) };
     let report =
         HealthReport { voters: all, members: all, connected: all.difference(only(node)), ..HealthReport::default() };
-    Witness { node, status, report: Some(report) }
+    Witness { node, status, report }
 }
 
 /// The answers of a cluster, which a test makes worse.
@@ -37,21 +37,12 @@ impl Scene {
         scene
     }
 
-    /// The same cluster, of nodes that give no reports.
-    fn without_reports() -> Scene {
-        let mut scene = Scene::well();
-        for witness in &mut scene.witnesses {
-            witness.report = None;
-        }
-        scene
-    }
-
     fn witness(&mut self, node: u32) -> &mut Witness {
         self.witnesses.iter_mut().find(|witness| witness.node.0 == node).unwrap()
     }
 
     fn report(&mut self, node: u32) -> &mut HealthReport {
-        self.witness(node).report.as_mut().unwrap()
+        &mut self.witness(node).report
     }
 
     fn silence(&mut self, nodes: &[u32]) {
@@ -73,11 +64,9 @@ impl Scene {
 
 #[test]
 fn three_sound_voters_are_well() {
-    for scene in [Scene::well(), Scene::without_reports()] {
-        let verdict = scene.verdict();
-        assert!(verdict.is_well() && verdict.commits(), "{verdict:?}");
-        assert_eq!(verdict.spare_voters(), Some(1));
-    }
+    let verdict = Scene::well().verdict();
+    assert!(verdict.is_well() && verdict.commits(), "{verdict:?}");
+    assert_eq!(verdict.spare_voters(), Some(1));
 }
 
 #[test]
@@ -232,12 +221,10 @@ fn nodes_that_only_the_caller_cannot_reach_are_no_outage() {
     scene.silence(&[1, 3]);
     scene.evidence.down = set(&[1, 3]);
     scene.expect(&[(Problem::Unreachable, &[1, 3]), (Problem::OutOfReach, &[1, 3])]);
-    for make in [Scene::well, Scene::without_reports] {
-        for silent in [[1, 3], [2, 3]] {
-            let mut scene = make();
-            scene.silence(&silent);
-            assert!(scene.verdict().commits() && !scene.verdict().is_well(), "{silent:?}");
-        }
+    for silent in [[1, 3], [2, 3]] {
+        let mut scene = Scene::well();
+        scene.silence(&silent);
+        assert!(scene.verdict().commits() && !scene.verdict().is_well(), "{silent:?}");
     }
 }
 
@@ -267,25 +254,6 @@ fn leader_that_has_stepped_down_contradicts_its_followers() {
     let mut scene = Scene::well();
     (scene.witness(2).status.role, scene.witness(2).status.leader) = (Role::Follower, None);
     scene.expect(&[(Problem::NoLeader, &[])]);
-}
-
-#[test]
-fn nodes_without_reports_are_judged_by_their_status() {
-    let mut scene = Scene::without_reports();
-    scene.witness(3).status.durable = Index(99);
-    scene.expect(&[(Problem::Behind, &[3]), (Problem::NoSpare, &[])]);
-    scene.witness(3).status.leader = None;
-    scene.expect(&[(Problem::Unheard, &[3]), (Problem::NoSpare, &[])]);
-    for node in [1, 2] {
-        scene.witness(node).status.log_used_permille = 875;
-    }
-    assert_eq!(scene.verdict().problems().next().unwrap().0, Problem::NoRoom);
-
-    // A removed node names a leader that is long gone.
-    let mut scene = Scene::without_reports();
-    scene.silence(&[1, 2]);
-    scene.evidence.down = set(&[1, 2]);
-    scene.expect(&[(Problem::NoLeader, &[]), (Problem::Unreachable, &[1, 2])]);
 }
 
 #[test]

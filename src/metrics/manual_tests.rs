@@ -52,7 +52,7 @@ fn metrics_page_lists_every_metric() {
 fn text_with_every_metric() -> String {
     let mut leader = follower(2);
     leader.status.role = Role::Leader;
-    let report = leader.report.as_mut().unwrap();
+    let report = &mut leader.report;
     report.heard = report.connected;
     report.note(Symptom::LogDamaged, true);
     let verdict = assess(&ShardEvidence { nodes: NodeSet(0b111), witnesses: &[leader], ..ShardEvidence::default() });

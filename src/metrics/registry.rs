@@ -324,7 +324,7 @@ mod tests {
     /// The verdict of node 1, a follower among three, after `change`.
     fn verdict(change: impl FnOnce(&mut ShardStatus, &mut HealthReport)) -> LaneVerdict {
         let mut witness = follower(1);
-        change(&mut witness.status, witness.report.as_mut().expect("it has a report"));
+        change(&mut witness.status, &mut witness.report);
         let verdict =
             assess(&ShardEvidence { nodes: NodeSet(0b111), witnesses: &[witness], ..ShardEvidence::default() });
         LaneVerdict { node: witness.node, verdict, ..LaneVerdict::default() }

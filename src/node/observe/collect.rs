@@ -71,7 +71,7 @@ pub(crate) fn verdict(lane: &Lane<impl Platform>, config: &Config, rival: Option
     let engine = first.map(|(_, report)| report.engines.state_of(node));
     let is_serving = first.is_some_and(|(_, report)| report.has(Symptom::EngineServes));
     let verdicts = lane.health_reports().map(|(status, report)| {
-        let witnesses = &[Witness { node, status, report: Some(report) }];
+        let witnesses = &[Witness { node, status, report }];
         assess(&ShardEvidence { shard: status.shard, nodes, witnesses, foreign, ..ShardEvidence::default() })
     });
     LaneVerdict {

@@ -53,7 +53,6 @@ impl Overview {
                 down: self.select(|node| node.status(shard).is_none()).intersection(self.down),
                 foreign,
                 expiring: self.select(|node| node.certificate_expires),
-                members: None,
                 committed_before,
             };
             let verdict = assess(&evidence);
@@ -69,7 +68,7 @@ impl Overview {
     }
 
     fn witness(&self, node: &NodeOverview, shard: ShardId) -> Option<Witness> {
-        let report = self.reports.get(&(node.node, shard)).copied();
+        let report = *self.reports.get(&(node.node, shard))?;
         Some(Witness { node: node.node, status: *node.status(shard)?, report })
     }
 
@@ -115,7 +114,7 @@ impl Overview {
     /// or shard 0 was not requested.
     pub fn engines(&self) -> BTreeMap<NodeId, EngineState> {
         let answering = self.nodes.iter().filter_map(|node| self.witness(node, ShardId(0)));
-        let reports = answering.filter_map(|witness| Some((witness.node, witness.report?)));
+        let reports = answering.map(|witness| (witness.node, witness.report));
         let telling = reports.filter(|(_, report)| report.has(Symptom::HasTakeover));
         telling.map(|(node, report)| (node, report.engines.state_of(node))).collect()
     }
