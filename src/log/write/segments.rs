@@ -4,7 +4,6 @@ use crate::io::{Disk, DiskError, SegmentId};
 use crate::log::format::batch::BUNDLED_LOG;
 use crate::log::journal::LogJournal;
 use crate::log::shards::Shards;
-use crate::log::shards::memory_extent::LogPosition;
 use crate::log::write::batch_writer::BatchWriter;
 
 impl BatchWriter {
@@ -90,7 +89,7 @@ impl BatchWriter {
 
     /// Moves the next batch.
     #[cfg(test)]
-    pub(in crate::log) fn skip_to(&mut self, next: LogPosition) {
+    pub(in crate::log) fn skip_to(&mut self, next: crate::log::shards::memory_extent::LogPosition) {
         self.head.next = next;
     }
 }
