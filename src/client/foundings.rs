@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn origin(founding: u64, rival: u64) -> Origin {
-        Origin { founding: FoundingId::new(founding), exists: true, rival: FoundingId::new(rival), ..Origin::UNKNOWN }
+        Origin { founding: FoundingId::new(founding), exists: true, rival: FoundingId::new(rival) }
     }
 
     #[test]
