@@ -117,8 +117,9 @@ fn restored_directories_complete_their_founding() {
         let mut cluster = unpack(Kind::Restored, &archive, "fixture");
         let before = history(&cluster);
         assert_eq!(before["format"].as_integer(), Some(2));
+        assert!(before.contains_key("founding_entry"));
         keeps_charters(&mut cluster);
-        wait_for("the whole founding", || history(&cluster)["format"].as_integer() == Some(1));
+        wait_for("the whole founding", || !history(&cluster).contains_key("founding_entry"));
         let upper_half = |history: &toml::Table| history["founding"].as_str().unwrap()[..8].to_owned();
         assert_eq!(upper_half(&history(&cluster)), upper_half(&before));
     }

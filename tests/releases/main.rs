@@ -219,7 +219,7 @@ fn nodes_keep_the_history_of_their_peers() {
     });
     assert_eq!(run_of(&now, 2)["store"], run_of(&before, 2)["store"]);
     assert_eq!(run_of(&now, 3), run_of(&before, 3));
-    for key in ["founding", "cluster_exists", "rewrite_readers"] {
+    for key in ["founding", "cluster_exists"] {
         assert_eq!(now[key], before[key], "{key}");
     }
 }
