@@ -146,7 +146,10 @@ impl TellerCluster {
 
     fn await_answers(&mut self) {
         let goal = self.answers() + self.answers_per_restart;
-        wait_for("further answers", || self.answers() >= goal);
+        while self.answers() < goal {
+            let before = self.answers();
+            wait_for("a further answer", || self.answers() > before);
+        }
     }
 
     /// Gives the nodes another version, while their engines go on.
