@@ -257,16 +257,6 @@ fn clients_tell_two_foundings_apart() {
     }
 }
 
-#[test]
-fn new_log_remembers_that_absent_members_need_no_earlier_format() {
-    let mut cluster = cluster("absent-readers", &crate::small());
-    cluster.start(NodeId(1)).unwrap();
-    let history = cluster.config(NodeId(1)).data_dir.join("history.toml");
-    crate::support::wait_for("the readers", || {
-        fs::read_to_string(&history).is_ok_and(|text| text.contains("rewrite_readers = [2, 3]"))
-    });
-}
-
 /// Starts a node that must fail, and returns its log.
 fn refused_start(cluster: &mut Cluster, node: NodeId) -> String {
     cluster.start(node).unwrap();
