@@ -2,7 +2,6 @@
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use core::ffi::c_char;
-use core::mem::offset_of;
 use core::time::Duration;
 
 use super::Status;
@@ -22,12 +21,6 @@ pub const PLIMSOLL_PARTS_MAX: usize = 8;
 
 /// Time that `plimsoll_takeover_close` gives to pending records.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The sizes of plimsoll_engine_extras in the headers of earlier releases.
-const EARLIER_EXTRAS_BYTES: &[usize] = &[offset_of!(EngineExtras, apply_batch)];
-
-/// The sizes of plimsoll_takeover_timeouts in the headers of earlier releases.
-const EARLIER_TIMEOUTS_BYTES: &[usize] = &[offset_of!(TakeoverTimeouts, batch_records)];
 
 /// An engine's takeover. It replicates the engine's records, applies them at every node, saves checkpoints, and brings
 /// all leaderships to one engine that has caught up. Any number of threads may use it at once, also while they end.
@@ -132,11 +125,11 @@ impl TakeoverHandle {
     ) -> Result<*mut TakeoverHandle, CallError> {
         if !changes.is_null() {
             // SAFETY: the caller keeps this function's contract.
-            unsafe { sized(changes, "plimsoll_takeover_options", &[])? }.apply_to(&mut options);
+            unsafe { sized(changes, "plimsoll_takeover_options")? }.apply_to(&mut options);
         }
         if !timeouts.is_null() {
             // SAFETY: as above.
-            unsafe { sized(timeouts, "plimsoll_takeover_timeouts", EARLIER_TIMEOUTS_BYTES)? }.apply_to(&mut options);
+            unsafe { sized(timeouts, "plimsoll_takeover_timeouts")? }.apply_to(&mut options);
         }
         let has_checkpoints = options.checkpoints;
         let batch_records = options.batch_records;
@@ -178,27 +171,24 @@ impl TakeoverHandle {
     }
 }
 
-/// Copies a structure of the caller that begins with its size. If that is one of `earlier_sizes`, the fields that the
-/// caller's header lacks are 0.
+/// Copies a structure of the caller that begins with its size.
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<T: Copy + Default>(structure: *const T, name: &str, earlier_sizes: &[usize]) -> Result<T, CallError> {
+unsafe fn sized<T: Copy>(structure: *const T, name: &str) -> Result<T, CallError> {
     check_pointer(structure)?;
     // SAFETY: neither null nor misaligned, and every such structure begins with its size.
     let size_bytes = unsafe { structure.cast::<usize>().read() };
-    if size_bytes != size_of::<T>() && !earlier_sizes.contains(&size_bytes) {
+    if size_bytes != size_of::<T>() {
         let what = format!(
-            "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and use a library that is at \
-             least as new as its header",
+            "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and compile the program \
+             with the headers of this library",
             size_of::<T>()
         );
         return Err(CallError::with_message(Status::Size, &what));
     }
-    let mut copy = T::default();
-    // SAFETY: the caller guarantees as many bytes, and they are whole fields at the start of the structure here.
-    unsafe { (&raw mut copy).cast::<u8>().copy_from(structure.cast(), size_bytes) };
-    Ok(copy)
+    // SAFETY: the caller guarantees as many bytes.
+    Ok(unsafe { structure.read() })
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a
@@ -288,12 +278,12 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
     const NO_STORE: &str = "plimsoll_engine_extras has `last_bookmark` without `store_bookmark`; set both, or neither";
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine", &[])?) };
+        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine")?) };
         let extras = if extras.is_null() {
             EngineExtras::default()
         } else {
             // SAFETY: as above.
-            unsafe { sized(extras, "plimsoll_engine_extras", EARLIER_EXTRAS_BYTES)? }
+            unsafe { sized(extras, "plimsoll_engine_extras")? }
         };
         if callbacks.apply.is_none() && extras.apply_batch.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_APPLY));

@@ -328,21 +328,16 @@ void engine_in_c_needs_no_apply_unless_it_declines(const plimsoll::Node &node) {
     CHECK(contains(loop.await_failure(), "declined a batch, but the callback `apply` is null"));
 }
 
-// The bytes after the structures of 0.1.2 would be invalid or harmful as fields.
-void structures_of_earlier_headers_work(const plimsoll::Node &node) {
+void structures_of_other_headers_are_refused(const plimsoll::Node &node) {
     plimsoll_takeover_timeouts timeouts = long_timeouts(SIZE_MAX);
-    timeouts.size_bytes = sizeof timeouts + 8;
-    CHECK(fails_with(PLIMSOLL_SIZE, "plimsoll_takeover_timeouts", [&] { const Loop refused(node, timeouts); }));
-    timeouts.size_bytes = offsetof(plimsoll_takeover_timeouts, batch_records);
+    for (const size_t size_bytes : {offsetof(plimsoll_takeover_timeouts, batch_records), sizeof timeouts + 8}) {
+        timeouts.size_bytes = size_bytes;
+        CHECK(fails_with(PLIMSOLL_SIZE, "plimsoll_takeover_timeouts", [&] { const Loop refused(node, timeouts); }));
+    }
     CountInC count;
-    Loop loop(node, timeouts);
-    count.extras.size_bytes = sizeof count.extras - 4;
-    CHECK(fails_with(PLIMSOLL_SIZE, "plimsoll_engine_extras", [&] { count.start(loop); }));
+    const Loop loop(node);
     count.extras.size_bytes = offsetof(plimsoll_engine_extras, apply_batch);
-    CHECK(fails_with(PLIMSOLL_NULL_ARGUMENT, "`apply`", [&] { count.start(loop); }));
-    count.engine.apply = [](void * /*context*/, const plimsoll_safe_record * /*record*/) -> const char * { return nullptr; };
-    count.start(loop);
-    CHECK(loop.await_fate(loop.submit(0, loop.await_lead(), "record")) == PLIMSOLL_FATE_SAFE && count.in_batches == 0);
+    CHECK(fails_with(PLIMSOLL_SIZE, "plimsoll_engine_extras", [&] { count.start(loop); }));
 }
 
 void watch_sees_the_end_and_outlives_its_takeover(const plimsoll::Node &node) {
@@ -462,7 +457,7 @@ int main(int argc, char **argv) try {
         batches_are_bounded_and_applied_by_threads(node);
         errors_name_the_record_or_the_batch(node);
         engine_in_c_needs_no_apply_unless_it_declines(node);
-        structures_of_earlier_headers_work(node);
+        structures_of_other_headers_are_refused(node);
         watch_sees_the_end_and_outlives_its_takeover(node);
         forked_child_takes_no_signal(node);
     }

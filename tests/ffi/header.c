@@ -12,8 +12,6 @@ _Static_assert(sizeof(plimsoll_stream_options) == 56, "stream options");
 _Static_assert(sizeof(plimsoll_safe_record) == 40, "safe record");
 _Static_assert(sizeof(plimsoll_engine) == 72, "engine");
 _Static_assert(sizeof(plimsoll_takeover_options) == 40, "takeover options");
-_Static_assert(offsetof(plimsoll_engine_extras, apply_batch) == 40, "the extras of 0.1.2");
-_Static_assert(offsetof(plimsoll_takeover_timeouts, batch_records) == 16, "the timeouts of 0.1.2");
 _Static_assert(sizeof(plimsoll_safe_batch) == 24, "safe batch");
 _Static_assert(sizeof(plimsoll_read_ticket) == 8, "read ticket");
 _Static_assert(sizeof(plimsoll_bookmark) == 24, "bookmark");
