@@ -130,7 +130,6 @@ impl Broker {
     async fn store_declared_retentions(self: Rc<Broker>) {
         loop {
             sleep(RETENTION_PERIOD).await;
-            self.catalog.note_files(self.has_equal_files());
             for (name, _) in self.catalog.topics() {
                 let Some(action) = self.retention_action(&name) else { continue };
                 let request = TopicRequest { name: name.clone(), action, validate_only: false };

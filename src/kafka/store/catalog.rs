@@ -2,7 +2,7 @@
 //!
 //! The gateway of that shard's leader changes the map. The others follow its records, because they need the topics.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
@@ -160,8 +160,6 @@ pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) shards: Range<u32>,
     /// The topics in the node's configuration.
     pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
-    /// Whether all members run with this node's file.
-    has_equal_files: Cell<bool>,
     state: RefCell<CatalogState>,
     /// An index up to which the copy has all changes.
     applied: watch::Sender<Index>,
@@ -178,7 +176,6 @@ impl Catalog {
             shard_changes: shards.clone().map(|shard| (shard, watch::Sender::default())).collect(),
             shards,
             declared: options.topics.clone(),
-            has_equal_files: Cell::default(),
             state: RefCell::default(),
             applied: watch::Sender::default(),
             topic_changes: watch::Sender::default(),
@@ -282,17 +279,9 @@ impl Catalog {
         }
     }
 
-    pub(in crate::kafka) fn note_files(&self, are_equal: bool) {
-        if self.has_equal_files.replace(are_equal) != are_equal {
-            self.shard_changes.values().for_each(|watchers| watchers.send_replace(()));
-        }
-    }
-
-    /// Returns a topic's retention. This node's file alone can only lengthen it. Equal files count before the catalog
-    /// has their value, because a controller of release 0.1.2 stores no shorter retention.
+    /// Returns a topic's retention. This node's file alone can only lengthen it.
     pub(in crate::kafka) fn retention_ms(&self, name: &str, topic: &Topic) -> u64 {
-        let wanted_ms = self.wanted_retention_ms(name, topic);
-        if self.has_equal_files.get() { wanted_ms } else { wanted_ms.max(topic.retention_ms) }
+        self.wanted_retention_ms(name, topic).max(topic.retention_ms)
     }
 
     /// Returns the retention that this node's file asks for, unless a client has replaced that value.
