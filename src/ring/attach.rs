@@ -222,8 +222,8 @@ impl AttachPoint {
         Ok(Box::new(HeldSession { session_table: Arc::clone(&self.session_table), key, ring_bytes }))
     }
 
-    /// Rejects a takeover that contradicts the cluster's choice of bundles. Engines of earlier releases know no other
-    /// rejection for that, so only the node's log has the reason.
+    /// Rejects a takeover that contradicts the cluster's choice of bundles. The answer has no code for that, so
+    /// only the node's log has the reason.
     fn check_bundles(&self, session: u64) -> Result<(), AttachRejection> {
         let reason = match (self.has_bundles, session) {
             (Some(true), TAKEOVER_SUBMITS_SESSION | TAKEOVER_OWNED_SESSION) => {

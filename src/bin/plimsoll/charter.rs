@@ -81,9 +81,9 @@ fn read(client: &mut Client, shard: ShardId, timeout: Duration) -> Result<ShardC
 fn check(charter: ShardCharter, change: CharterChange, is_forced: bool) -> Result<(), String> {
     let owner = charter.purpose;
     Err(match (change, owner) {
-        _ if charter.awaits_upgrade => "a member runs an earlier release, or holds the way back to one. Upgrade all \
-            nodes, run `plimsoll way-back unhold` on each, and restart them in turn"
-            .to_owned(),
+        _ if charter.awaits_upgrade => {
+            "its leader runs release 0.1.3, and waits for the other members. Upgrade all nodes".to_owned()
+        }
         (CharterChange::DropOldest, Purpose::Partition | Purpose::Catalog) => {
             format!("it is for {owner}. Shorten the retention.ms of a topic instead")
         }
