@@ -93,9 +93,11 @@ static plimsoll_status connect_stream(uint64_t session, plimsoll_stream **stream
     return plimsoll_stream_connect("engine.socket", &options, stream);
 }
 
+// The refusal of a plain record beside a takeover is the node's answer on the client's own connection.
 static void use_client(plimsoll_client *client) {
     uint64_t index = 0;
-    OK(plimsoll_client_append(client, 0, (const uint8_t *)"x", 1, &index));
+    CHECK(plimsoll_client_append(client, 0, (const uint8_t *)"x", 1, &index) == PLIMSOLL_INVALID);
+    CHECK(last_error_has("Beside a takeover"));
 }
 
 static void use_stream(plimsoll_stream *stream) {
