@@ -82,7 +82,7 @@ pub struct RaftOptions {
     /// The tag of this node's data directory: see [`crate::types::StoreId::tag`].
     pub store_tag: u32,
     /// Minimum time without a leader before an election; the actual time is random, up to twice this. It grows where
-    /// live peers are sometimes silent for longer: see [`AdaptiveTimeout`].
+    /// live peers are sometimes silent for longer: see `AdaptiveTimeout`.
     pub election_timeout: Duration,
     /// Interval of heartbeats; more than zero and at most a third of the election timeout.
     pub heartbeat: Duration,

@@ -58,7 +58,7 @@ pub struct DatagramOptions<A> {
     /// it.
     pub retransmit_bytes: usize,
     /// Silence after which a peer's session ends. The timeout grows if live peers are sometimes silent for longer: see
-    /// [`AdaptiveTimeout`]. Each end sends often enough for a peer with the same setting.
+    /// `AdaptiveTimeout`. Each end sends often enough for a peer with the same setting.
     pub idle_timeout: Duration,
     /// Maximum pause before redialling.
     pub redial_max: Duration,
