@@ -201,7 +201,8 @@ impl SharedFounding {
                 has_takeover: config.data_dir.join(TAKEOVER_FILE).exists(),
                 level: holds::standing(&config.data_dir, ClusterLevel::from_number(file.level.unwrap_or(0))),
             };
-            has_unknown_engine = saved.has_takeover && file.level.is_none();
+            let expects_engine = saved.has_takeover || start.is_some() && config.engine.streams;
+            has_unknown_engine = expects_engine && file.level.is_none();
             for entry in &file.run {
                 let incarnation = Incarnation { number: entry.incarnation, run: parse_store(&path, &entry.run)?.0 };
                 records.connected(NodeId(entry.node), parse_store(&path, &entry.store)?, incarnation);
@@ -211,7 +212,7 @@ impl SharedFounding {
             saved.level = holds::standing(&config.data_dir, ClusterLevel::Last);
         }
         let durable_level = saved.level;
-        // The last release has run on the directory, so its engine counts as an engine of that release.
+        // The last release or a restore has written the directory, so its engine counts as an engine of that release.
         saved.level.has_earlier_engine |= has_unknown_engine;
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));

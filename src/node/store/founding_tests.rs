@@ -89,3 +89,15 @@ fn engine_of_the_last_release_is_remembered_until_another_attaches_or_its_file_i
         assert_eq!([founding, load(&config)].map(|it| it.level().stated()), [ClusterLevel::Own; 2]);
     }
 }
+
+#[test]
+fn restored_node_awaits_the_library_of_its_engine() {
+    for (has_streams, stated) in [(true, ClusterLevel::Last), (false, ClusterLevel::Own)] {
+        let (_directory, mut config) = empty_directory();
+        config.engine.streams = has_streams;
+        write_restored(&config, 1, Index(9)).unwrap();
+        let restored = load(&config);
+        save(&restored, &config);
+        assert_eq!([restored, load(&config)].map(|it| it.level().stated()), [stated; 2]);
+    }
+}
