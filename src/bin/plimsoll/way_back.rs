@@ -24,7 +24,7 @@ pub(crate) enum Command {
     },
     /// End this node's hold. The way back closes once no member keeps it open
     Unhold {
-        /// Also forget that the node's last engine had the library of the last release; for a node without an engine
+        /// Keep that hold, and forget instead that the node's last engine had the library of the last release
         #[arg(long)]
         engine: bool,
         /// Configuration of the node [default: $PLIMSOLL_CONFIG, or /etc/plimsoll/node.toml]
@@ -42,7 +42,8 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     let config = load_node(config.as_deref())?;
     match command {
         Command::Hold { release, .. } => hold(&config, *release)?,
-        Command::Unhold { engine, .. } => unhold(&config, *engine)?,
+        Command::Unhold { engine: false, .. } => unhold(&config)?,
+        Command::Unhold { engine: true, .. } => forget_engine(&config)?,
     }
     Ok(CommandResult::Passed)
 }
@@ -54,16 +55,22 @@ fn hold(config: &Config, release: CompatibleRelease) -> Result<(), CommandError>
     Ok(())
 }
 
-fn unhold(config: &Config, forgets_engine: bool) -> Result<(), CommandError> {
-    let had_hold = unhold_way_back(config).map_err(CommandError::new)?;
-    let had_engine = forgets_engine && forget_earlier_engine(config).map_err(CommandError::new)?;
+fn unhold(config: &Config) -> Result<(), CommandError> {
     let node = config.node;
-    if had_hold || had_engine {
-        print_line(&format!(
-            "node {node} holds the way back no longer; `plimsoll status` shows what else keeps it open"
-        ));
+    print_line(&if unhold_way_back(config).map_err(CommandError::new)? {
+        format!("node {node} holds the way back no longer; `plimsoll status` shows what else keeps it open")
     } else {
-        print_line(&format!("the data directory of node {node} has no hold"));
-    }
+        format!("the data directory of node {node} has no hold")
+    });
+    Ok(())
+}
+
+fn forget_engine(config: &Config) -> Result<(), CommandError> {
+    let node = config.node;
+    print_line(&if forget_earlier_engine(config).map_err(CommandError::new)? {
+        format!("node {node} forgets its engine, unless that still runs; `plimsoll status` shows the way back")
+    } else {
+        format!("node {node} remembers no engine of the last release")
+    });
     Ok(())
 }

@@ -43,7 +43,7 @@ use crate::identity::FoundingState;
 use crate::identity::level::LevelStanding;
 use crate::log::Log;
 use crate::raft::{Effects, ReadId};
-use crate::types::Time;
+use crate::types::{ClusterLevel, Time};
 use crate::wire::client::NodeFacts;
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
@@ -141,7 +141,14 @@ impl<P: Platform> Context<P> {
 
     /// Copies the node's level. A new level counts only once the node would still have it after a crash.
     pub(super) fn refresh_level(&mut self) {
-        let standing = self.with_founding(|state| state.saved.level);
+        let library = self.engines.lease.and_then(|lease| self.engines.report.library(&lease.terms));
+        let standing = self.with_founding(|state| {
+            // An operator can let the node forget only an engine that has gone.
+            if library == Some(ClusterLevel::Last) {
+                state.saved.level.admit_engine(ClusterLevel::Last);
+            }
+            state.saved.level
+        });
         self.level = LevelStanding { cluster: self.host().durable_level(), ..standing };
     }
 }

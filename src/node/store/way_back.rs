@@ -48,7 +48,7 @@ pub fn unhold_way_back(config: &Config) -> Result<bool, ConfigError> {
 }
 
 /// Lets the node forget that its last engine had the library of the last release. Use it for a node that has no engine
-/// any more. Returns whether the node has remembered such an engine.
+/// any more: an engine that still runs counts again at once. Returns whether the node has remembered such an engine.
 ///
 /// # Errors
 /// If the node has never started on this data directory, or the directory cannot be written.

@@ -43,6 +43,10 @@ pub(crate) fn unhold(cluster: &Cluster, node: NodeId) {
     output_of(&mut command_on(today(), cluster, node, "way-back unhold"));
 }
 
+fn forget_engine(cluster: &Cluster, node: NodeId) {
+    output_of(&mut command_on(today(), cluster, node, "way-back unhold --engine"));
+}
+
 /// Returns the level and the release of the way back that today's `status` reports, once all nodes answer.
 fn level_and_way_back(cluster: &Cluster) -> Value {
     let mut status = command_on(today(), cluster, NodeId(1), "status --json");
@@ -214,6 +218,10 @@ fn upgrade_with_engines(options: &ClusterOptions, answers_per_restart: usize) {
         run.stop_teller();
         tellers.push(Teller::attach(&run.cluster, node));
     }
+    // An engine that runs cannot be forgotten.
+    forget_engine(&run.cluster, last);
+    wait_for("the file of the engine", || run.cluster.config(last).data_dir.join("hold-0.1.3-engine").exists());
+    assert_old_level(&run.cluster);
     // A node remembers the library of its last engine.
     run.stop_teller();
     restart(&mut run.cluster, last, today());
@@ -222,6 +230,7 @@ fn upgrade_with_engines(options: &ClusterOptions, answers_per_restart: usize) {
 
     // The restart puts the hold in force before the engine attaches.
     hold(&run.cluster, last);
+    forget_engine(&run.cluster, last);
     restart(&mut run.cluster, last, today());
     tellers.push(Teller::attach(&run.cluster, last));
     commit(&Vec::from_iter(tellers.iter().map(|teller| &teller.takeover)));
