@@ -13,7 +13,7 @@ use crate::places::load_node;
 pub(crate) enum Command {
     /// Let the cluster begin no message and no format that the last release lacks
     ///
-    /// Run it before the last node or engine is upgraded. The node may run, with either release.
+    /// Run it before the last node or engine is upgraded. A node of either release may run meanwhile.
     Hold {
         /// The last release: 0.1.3
         #[arg(value_parser = parse_release)]
