@@ -317,7 +317,8 @@ enum plimsoll_status
     PLIMSOLL_NO_STREAMS = -52,
     // A checkpoint cannot be written or read.
     PLIMSOLL_CHECKPOINT = -53,
-    // The node sent an invalid response: verify its log.
+    // The node sent an invalid response: verify its log. A poll also returns this for a damaged entry. A later poll
+    // succeeds once the node has repaired that entry.
     PLIMSOLL_CORRUPT = -60,
     // A defect in Plimsoll was caught. Later calls on the handle return this, too. Close it.
     PLIMSOLL_PANICKED = -70,

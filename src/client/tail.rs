@@ -14,7 +14,8 @@ use crate::wire::client::{BusyReason, Outcome, Reply};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
 pub enum ReadError {
-    /// The node sent records that no correct node sends. The node or the transport is faulty.
+    /// The node sent records that no correct node sends, or its copy of the next entry is damaged. A later call reads a
+    /// damaged entry again, and succeeds once the node has repaired it.
     #[error("the node sent invalid records: {0}; check its log with `plimsoll log verify`")]
     Invalid(String),
     /// The node's log has dropped the next entries, and begins with `first`.
@@ -23,6 +24,32 @@ pub enum ReadError {
          checkpoint, or without these records at entry {first}"
     )]
     Compacted { shard: ShardId, first: Index },
+}
+
+/// An entry that the node cannot serve until it has repaired its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("entry {index} of shard {shard} is damaged, and no peer has sent a copy")]
+pub(crate) struct UnrepairedEntry {
+    pub(crate) shard: ShardId,
+    index: Index,
+}
+
+/// The reason why a reader has stopped. Unlike [`ReadError`], it tells damage from a faulty node.
+#[derive(Debug)]
+pub(crate) enum TailError {
+    /// The next read asks for the entry again.
+    Damaged(UnrepairedEntry),
+    Read(ReadError),
+}
+
+impl From<TailError> for ReadError {
+    #[cold]
+    fn from(error: TailError) -> ReadError {
+        match error {
+            TailError::Damaged(entry) => ReadError::Invalid(entry.to_string()),
+            TailError::Read(error) => error,
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -111,34 +138,26 @@ impl TailReader {
     }
 
     /// Moves to the next item, which the cursor returns.
-    pub(super) fn advance(&mut self) -> Result<Option<ItemLocation>, ReadError> {
+    pub(super) fn advance(&mut self) -> Result<Option<ItemLocation>, TailError> {
         if core::mem::take(&mut self.is_damaged) && self.cursor.is_empty() {
-            let (index, shard) = (self.cursor.position(), self.cursor.shard());
-            return Err(ReadError::Invalid(format!(
-                "entry {index} of shard {shard} is damaged, and no peer has sent a copy"
-            )));
+            let entry = UnrepairedEntry { shard: self.cursor.shard(), index: self.cursor.position() };
+            return Err(TailError::Damaged(entry));
         }
         if core::mem::take(&mut self.is_elsewhere) {
-            return Err(ReadError::Invalid(format!(
+            return Err(TailError::Read(ReadError::Invalid(format!(
                 "the node does not have shard {} in the expected lane; use the node's values of `shards` and `lanes`",
                 self.cursor.shard()
-            )));
+            ))));
         }
         match self.compacted.filter(|_| self.cursor.is_empty()) {
-            Some(first) => Err(ReadError::Compacted { shard: self.cursor.shard(), first }),
-            None => self.cursor.advance().map_err(ReadError::Invalid),
+            Some(first) => Err(TailError::Read(ReadError::Compacted { shard: self.cursor.shard(), first })),
+            None => self.cursor.advance().map_err(|what| TailError::Read(ReadError::Invalid(what))),
         }
     }
 
     /// Whether [`TailReader::advance`] has something to return.
     pub(super) fn has_items(&self) -> bool {
         !self.cursor.is_empty() || self.compacted.is_some() || self.is_damaged || self.is_elsewhere
-    }
-
-    /// Whether the node has answered that the next entry is damaged.
-    #[cfg(any(feature = "sim", test))]
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.is_damaged
     }
 
     pub(super) fn is_reading(&self) -> bool {
@@ -224,7 +243,7 @@ impl ShardReader {
     }
 
     /// Pushes the received entries into the queue, as far as it has room.
-    pub(crate) fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), ReadError> {
+    pub(crate) fn poll(&mut self, replay: &mut ReplayQueue) -> Result<(), TailError> {
         let shard = self.shard();
         assert!(self.bundles.is_empty(), "the bundles of the last poll were not applied");
         if let Some((control, payload)) = self.deferred.take() {
@@ -244,7 +263,7 @@ impl ShardReader {
             let Some(found) = found? else { break };
             if found.header.is_bundle() {
                 let is_in_reply = found.is_in_reply();
-                let head = self.pass_bundle(&found, replay)?;
+                let head = self.pass_bundle(&found, replay).map_err(TailError::Read)?;
                 self.bundles.push((head, found));
                 self.resumes_at = self.tail.cursor.position();
                 // The next record in parts would replace this one.

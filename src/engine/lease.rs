@@ -148,7 +148,8 @@ impl Lease {
 
     /// Returns the engine's place and speed.
     fn progress(&self, ledger: &Ledger, applier: &ApplyProgress) -> EngineProgress {
-        let is_applying = ledger.task == ApplierTask::Applying && !self.is_hung;
+        // The leader slows down for a spare that states a speed, which would not help a spare that waits.
+        let is_applying = ledger.task == ApplierTask::Applying && !self.is_hung && !ledger.awaits_repair;
         let stamp = ledger.applied().unwrap_or_default().max(applier.last_record());
         let is_counted = is_applying && ledger.applied().is_some();
         EngineProgress::new(stamp, if is_counted { self.lag.record_ns() } else { 0 })
@@ -222,6 +223,17 @@ mod tests {
             ledger.granted = ledger.granted.filter(|_| !lease.is_hung());
         }
         lease.is_hung()
+    }
+
+    #[test]
+    fn engine_that_awaits_a_repair_states_no_speed() {
+        let mut ledger = Ledger::default();
+        ledger.task = ApplierTask::Applying;
+        ledger.set_applied(Some(crate::types::Stamp::ZERO));
+        let record_ns = |ledger: &Ledger| Lease::new(Time(0)).progress(ledger, &ApplyProgress::default()).record_ns;
+        assert_ne!(record_ns(&ledger), 0);
+        ledger.awaits_repair = true;
+        assert_eq!(record_ns(&ledger), 0);
     }
 
     #[test]

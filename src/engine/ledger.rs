@@ -42,6 +42,8 @@ pub(crate) struct Ledger {
     /// The stream whose next entry the applier waits for, unless that is stream 0 or the applier makes progress.
     pub(crate) hindmost: Option<ShardId>,
     pub(crate) task: ApplierTask,
+    /// Whether the applier waits for an entry that its node has reported as damaged.
+    pub(crate) awaits_repair: bool,
     /// The history of the tables. 0 until the node has told it.
     pub(crate) history: u64,
     pub(crate) reads: ReadRounds,

@@ -113,7 +113,8 @@ pub enum Status {
     /// A checkpoint cannot be written or read.
     Checkpoint = -53,
 
-    /// The node sent an invalid response: verify its log.
+    /// The node sent an invalid response: verify its log. A poll also returns this for a damaged entry. A later poll
+    /// succeeds once the node has repaired that entry.
     Corrupt = -60,
     /// A defect in Plimsoll was caught. Later calls on the handle return this, too. Close it.
     Panicked = -70,

@@ -212,7 +212,23 @@ void files(const char *directory) {
     CHECK(shutdown_paxos() == 0);
 }
 
+plimsoll_status polled_status = PLIMSOLL_OK;
+
+void damage_is_no_end_of_the_node() {
+    Preference preference(0, 0);
+    polled_status = PLIMSOLL_CORRUPT;
+    CHECK(preference.read(std::chrono::microseconds(0)));
+    polled_status = PLIMSOLL_ENDED;
+    CHECK(!preference.read(std::chrono::microseconds(0)));
+}
+
 }  // namespace
+
+// Replaces the function of the shared library, and so stands in for a node.
+plimsoll_status plimsoll_poll(plimsoll_stream *, plimsoll_event *, size_t, uint64_t, size_t *count) {
+    *count = 0;
+    return polled_status;
+}
 
 int main(int argc, char **argv) {
     if (argc != 2) return 2;
@@ -221,6 +237,7 @@ int main(int argc, char **argv) {
     wrapped_ids();
     split_of_a_full_queue();
     requests();
+    damage_is_no_end_of_the_node();
     files(argv[1]);
     std::printf("%d checks\n", checks);
     return checks > 60 ? 0 : 1;

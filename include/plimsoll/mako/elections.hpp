@@ -11,10 +11,12 @@
 #include <iterator>
 #include <optional>
 #include <string>
+#include <thread>
 
 #include "plimsoll.h"
 #include "plimsoll/mako/callback.hpp"
 #include "plimsoll/mako/replay.hpp"
+#include "plimsoll/mako/report.hpp"
 #include "plimsoll/mako/submits.hpp"
 
 namespace plimsoll::mako {
@@ -107,6 +109,13 @@ class Preference {
         const auto timeout_us = static_cast<uint64_t>(timeout.count());
         const plimsoll_status status = plimsoll_poll(requests_, events, std::size(events), timeout_us, &count);
         if (status == PLIMSOLL_COMPACTED) return plimsoll_follow(requests_, 0) == PLIMSOLL_OK;
+        if (status == PLIMSOLL_CORRUPT) {
+            // The node may yet repair the entry. The next poll asks for it again.
+            if (!has_reported_damage_) complain("this process waits until its node can read the preferred leader");
+            has_reported_damage_ = true;
+            std::this_thread::sleep_for(timeout);
+            return true;
+        }
         for (size_t at = 0; at < count; ++at) {
             if (events[at].kind != PLIMSOLL_EVENT_RECORD) continue;
             const plimsoll_record &record = events[at].data.record;
@@ -130,6 +139,7 @@ class Preference {
     const int locale_;
     int preferred_;
     uint64_t request_ = 0;
+    bool has_reported_damage_ = false;
     plimsoll_stream *requests_ = nullptr;
 };
 

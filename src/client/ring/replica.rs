@@ -8,7 +8,7 @@ use super::Attachment;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
 use crate::client::RequestId;
-use crate::client::tail::{ReadError, ShardReader};
+use crate::client::tail::{ReadError, ShardReader, TailError, UnrepairedEntry};
 use crate::log::bundle::Bundle;
 use crate::ring::attach::AttachError;
 use crate::ring::trace::ApplyTrace;
@@ -61,6 +61,8 @@ pub struct Replica {
     read: Vec<Index>,
     /// The readers that do not wait for a reply.
     due: Vec<usize>,
+    /// The readers that send no read until [`Replica::retry_suspended`]. They are not in `due`.
+    suspended: Vec<usize>,
     /// The reader of each read without a reply, by its ring and its id.
     asked: BTreeMap<(usize, u64), usize>,
     /// For each ring, whether a poll has noticed that it has ended.
@@ -116,6 +118,7 @@ impl Replica {
             readers,
             read: vec![Index::ZERO; shards.len()],
             due: (0..shards.len()).collect(),
+            suspended: Vec::new(),
             asked: BTreeMap::new(),
             replay,
             bytes_max,
@@ -176,6 +179,7 @@ impl Replica {
             self.restart_reader(at, checkpoint.covered(self.readers[at].shard()).next());
         }
         self.asked.clear();
+        self.suspended.clear();
         self.due = (0..self.readers.len()).collect();
         (self.resumed, self.is_resumed_too_old) = (Some(checkpoint.manifest().clone()), false);
         self.watermark = Stamp::ZERO;
@@ -191,23 +195,25 @@ impl Replica {
 
     /// Returns whether a replay without a checkpoint is possible, once the log of the first shard shows it: it has its
     /// first entry, or has dropped records. In the second case, polls return [`ReadError::Compacted`]. Otherwise waits
-    /// for at most `timeout`. Call it before the first poll. It consumes no record.
-    pub(crate) fn has_first_entry(&mut self, timeout: Duration) -> Option<bool> {
+    /// for at most `timeout`. Call it before the first poll. It consumes no record. Damage shows neither case, and the
+    /// next call asks again.
+    pub(crate) fn has_first_entry(&mut self, timeout: Duration) -> Result<Option<bool>, UnrepairedEntry> {
         self.receive();
         let reader = &mut self.readers[0];
         match reader.poll(&mut ReplayQueue::new(self.bytes_max)) {
-            Err(ReadError::Compacted { .. }) => Some(false),
+            Err(TailError::Damaged(entry)) => Err(entry),
+            Err(TailError::Read(ReadError::Compacted { .. })) => Ok(Some(false)),
             Ok(()) if reader.tail.cursor.position() == Index(1) => {
                 if !reader.tail.is_reading() && self.send_read(0) {
                     self.due.retain(|at| *at != 0);
                 }
                 wait::wait(&mut self.rings[..1], Some(&self.signal), timeout);
-                None
+                Ok(None)
             }
             // The next poll reports any other error again.
             _ => {
                 self.restart_reader(0, Index(1));
-                Some(true)
+                Ok(Some(true))
             }
         }
     }
@@ -286,7 +292,7 @@ impl Replica {
     }
 
     /// Pushes the received entries into the replay queue.
-    pub(crate) fn push_received(&mut self) -> Result<(), ReadError> {
+    pub(crate) fn push_received(&mut self) -> Result<(), TailError> {
         self.receive();
         // The reader of bundles comes last, so that no other reader's error keeps its bundles from the caller.
         if let Some(first) = self.due.iter().position(|at| self.readers[*at].accepts_bundles) {
@@ -296,7 +302,10 @@ impl Replica {
         for &at in &self.due {
             let polled = self.readers[at].poll(&mut self.replay);
             self.read[at] = self.readers[at].resumes_at.previous();
-            polled.inspect_err(|error| self.is_resumed_too_old |= matches!(error, ReadError::Compacted { .. }))?;
+            if let Err(error) = polled {
+                self.is_resumed_too_old |= matches!(error, TailError::Read(ReadError::Compacted { .. }));
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -421,6 +430,20 @@ impl Replica {
     pub(crate) fn pass_dropped(&mut self, shard: ShardId, first: Index) {
         self.restart_reader(shard.0 as usize, first);
         self.is_resumed_too_old = false;
+    }
+
+    /// Stops reading a shard after [`TailError::Damaged`]. The other shards are read on.
+    pub(crate) fn suspend(&mut self, shard: ShardId) {
+        let at = shard.0 as usize;
+        self.due.retain(|due| *due != at);
+        self.suspended.push(at);
+    }
+
+    /// Reads the suspended shards again. Returns whether there were any.
+    pub(crate) fn retry_suspended(&mut self) -> bool {
+        let has_any = !self.suspended.is_empty();
+        self.due.append(&mut self.suspended);
+        has_any
     }
 
     pub(crate) fn replay_mut(&mut self) -> &mut ReplayQueue {

@@ -244,7 +244,8 @@ impl EngineStream {
     }
 
     /// Returns the next committed record or control record, if one has arrived. No more are requested before all
-    /// received ones were returned. Fails if the log has dropped the next ones, or the node sent invalid records.
+    /// received ones were returned. Fails if the log has dropped the next ones, the next entry is damaged, or the node
+    /// sent invalid records.
     pub fn next_item(&mut self) -> Result<Option<CommittedItem<'_>>, ReadError> {
         let Some(tail) = &mut self.tail else { return Ok(None) };
         let found = tail.advance()?;

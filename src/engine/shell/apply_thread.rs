@@ -12,6 +12,7 @@ use super::options::{ATTACH_PAUSE, NodeTarget};
 use super::retries::RetryLog;
 use super::saver::Saver;
 use crate::client::ring::{ReadError, Replica};
+use crate::client::tail::{TailError, UnrepairedEntry};
 use crate::engine::applier::Applier;
 use crate::engine::ledger::ApplierTask;
 use crate::engine::locks::lock;
@@ -25,6 +26,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pause between two looks for a checkpoint that the node fetches.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
+
+/// The pause between two reads of a damaged entry.
+const REREAD_PAUSE: Duration = Duration::from_millis(100);
 
 /// The pause between two looks for the node's answer about its history.
 const HISTORY_PAUSE: Duration = Duration::from_millis(2);
@@ -50,6 +54,8 @@ pub(super) struct ApplyThread<'a, E> {
     history: u64,
     /// Since when the needed checkpoint cannot be read.
     unreadable_since: Option<Time>,
+    /// The time at which damaged entries are read again. `None` while the node reports no damage.
+    reread_at: Option<Time>,
     retries: RetryLog,
 }
 
@@ -68,6 +74,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             epoch: None,
             history: 0,
             unreadable_since: None,
+            reread_at: None,
             retries: RetryLog::default(),
         }
     }
@@ -144,8 +151,13 @@ impl<E: Engine> ApplyThread<'_, E> {
             && !shared.is_overdue()
             && shared.final_watermark.get() != Some(&Stamp::ZERO)
         {
-            if let Some(has_all) = self.replica.has_first_entry(IDLE_TIMEOUT) {
-                return Ok(has_all);
+            match self.replica.has_first_entry(IDLE_TIMEOUT) {
+                Ok(Some(has_all)) => return Ok(has_all),
+                Ok(None) => {}
+                Err(entry) => {
+                    self.report_damage(entry);
+                    std::thread::sleep(REREAD_PAUSE);
+                }
             }
             if self.replica.has_ended() {
                 self.reattach()?;
@@ -192,6 +204,9 @@ impl<E: Engine> ApplyThread<'_, E> {
                 std::thread::sleep(IDLE_TIMEOUT);
                 continue;
             }
+            if self.reread_at.is_some_and(|due| shared.now() >= due) {
+                self.reread();
+            }
             self.replica.wait(IDLE_TIMEOUT);
             self.apply()?;
             if self.replica.has_ended() {
@@ -218,8 +233,9 @@ impl<E: Engine> ApplyThread<'_, E> {
                     lock(&shared.state.ledger).wants_checkpoint = true;
                 }
             }
-            Err(ReadError::Compacted { shard, first }) => self.resume(shard, first)?,
-            Err(error) => {
+            Err(TailError::Damaged(entry)) => self.await_repair(entry),
+            Err(TailError::Read(ReadError::Compacted { shard, first })) => self.resume(shard, first)?,
+            Err(TailError::Read(error)) => {
                 if !self.loader.choice.on_unreadable() || self.search_origin()? != FoundOrigin::Checkpoint {
                     return Err(TakeoverErrorKind::MissingRecords.error(error.to_string()));
                 }
@@ -234,6 +250,29 @@ impl<E: Engine> ApplyThread<'_, E> {
             shared.leadership_waker.wake();
         }
         Ok(())
+    }
+
+    /// Suspends the reads of a shard with a damaged entry. The wait has no limit, because a peer may send a copy at any
+    /// time. If a checkpoint comes to cover the entry, the node answers a later read with `Compacted`.
+    #[cold]
+    fn await_repair(&mut self, entry: UnrepairedEntry) {
+        self.report_damage(entry);
+        self.replica.suspend(entry.shard);
+        self.reread_at.get_or_insert(self.shared.now().plus(REREAD_PAUSE));
+        lock(&self.shared.state.ledger).awaits_repair = true;
+    }
+
+    /// Requests the damaged entries again. Ends the wait if the node has reported no damage since the last call.
+    #[cold]
+    fn reread(&mut self) {
+        let awaits_repair = self.replica.retry_suspended();
+        self.reread_at = awaits_repair.then(|| self.shared.now().plus(REREAD_PAUSE));
+        lock(&self.shared.state.ledger).awaits_repair = awaits_repair;
+    }
+
+    fn report_damage(&mut self, entry: UnrepairedEntry) {
+        let cause = format!("{entry}; see `plimsoll status`");
+        self.retries.report_cause("waits until its node has repaired its log:", &cause);
     }
 
     fn reattach(&mut self) -> Result<(), TakeoverError> {

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 
 use super::connection::{EngineConnection, request_number};
 use crate::client::submit::RequestId;
-use crate::client::tail::{ReadError, ShardReader};
+use crate::client::tail::{ReadError, ShardReader, TailError};
 use crate::engine::shortcut::StreamReaders;
 use crate::limits::APPEND_BYTES_MAX;
 use crate::log::bundle::Bundle;
@@ -129,11 +129,10 @@ impl SimReplica {
             if self.compacted.is_some() && reader.accepts_bundles {
                 break;
             }
-            let was_damaged = reader.tail.is_damaged();
             match reader.poll(&mut self.replay) {
-                Err(ReadError::Compacted { shard, .. }) => self.compacted = Some(shard),
+                Err(TailError::Read(ReadError::Compacted { shard, .. })) => self.compacted = Some(shard),
+                Err(TailError::Read(error)) if reader.accepts_bundles => return Err(error.to_string()),
                 // A damaged entry is requested again.
-                Err(error) if reader.accepts_bundles && !was_damaged => return Err(error.to_string()),
                 _ => {}
             }
             *read = reader.resumes_at.previous();

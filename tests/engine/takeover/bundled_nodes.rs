@@ -147,9 +147,7 @@ fn damaged_bundles_are_repaired_from_peers() {
     assert_printed(&run(&cluster, NODE, &from_disk), 1, &["of shard 0 are lost"]);
     assert_eq!(restored_tables(&backup), Digest::default());
 
-    // The intact copy starts first. An engine fails if its node waits long for a repair.
-    let intact = member(&cluster, 3);
-    running = vec![member(&cluster, 1), member(&cluster, 2), intact];
+    running = members(&cluster);
     assert_equal_tables(&running, 21);
     assert_eq!(running[0].digest(), tables);
     for id in [1, 2] {

@@ -1,7 +1,8 @@
 //! Engines that count and checksum their records, on nodes in this process or in others.
 
+use std::io::Write as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -254,6 +255,26 @@ impl Drop for Member {
         }
         let _ = self.takeover.stop(Duration::ZERO);
     }
+}
+
+/// The log lines of this process since the first call of [`record_log`]. All tests share them.
+static LOG_LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Keeps all further log lines of this process for [`has_logged`].
+pub(super) fn record_log() {
+    static SINK: Once = Once::new();
+    SINK.call_once(|| {
+        plimsoll::node::set_log_sink(Some(Box::new(|_, line| {
+            LOG_LINES.lock().unwrap().push(line.to_owned());
+            // The harness would give the output of `eprintln!` to the test that has started the writing thread.
+            let _ = writeln!(io::stderr(), "plimsoll: {line}");
+        })));
+    });
+}
+
+/// Returns whether a recorded log line has all these parts.
+pub(super) fn has_logged(parts: &[&str]) -> bool {
+    LOG_LINES.lock().unwrap().iter().any(|line| parts.iter().all(|part| line.contains(part)))
 }
 
 /// Gives each node a socket for its engine, and starts it.

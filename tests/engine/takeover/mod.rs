@@ -37,6 +37,7 @@ mod owned;
 mod pages;
 mod process;
 mod reads;
+mod repairs;
 mod saves;
 mod succession;
 mod transactions;

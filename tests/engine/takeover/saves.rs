@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::process::{Command, Output};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use plimsoll::client::overview::Overview;
 use plimsoll::{CheckpointStore, TakeoverErrorKind};
 
-use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, start_with_sockets};
+use super::fixture::{
+    Member, Observed, assert_equal_tables, commit, has_logged, leader, record_log, start_with_sockets,
+};
 use super::{LONG_BYTES, small};
 use crate::support::{require_success, wait_for, wait_for_some};
 use crate::*;
@@ -161,18 +162,12 @@ fn panic_in_save_ends_the_takeover_and_the_request() {
 
 #[test]
 fn scratch_file_gets_a_warning_at_the_start_and_fails_no_checkpoint() {
-    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    plimsoll::node::set_log_sink(Some(Box::new(|_, line| {
-        let is_warning = line.contains("tmp lies outside of the checkpoint's directory, and is deleted");
-        HAS_WARNED.fetch_or(is_warning, Ordering::Relaxed);
-        eprintln!("plimsoll: {line}");
-    })));
+    record_log();
     let cluster = with_streams("takeover-scratch-file", small(1, 1));
     let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
     let tables = Observed { leaves_scratch_file: true, ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
-    wait_for("the warning", || HAS_WARNED.load(Ordering::Relaxed));
-    plimsoll::node::set_log_sink(None);
+    wait_for("the warning", || has_logged(&["tmp lies outside of the checkpoint's directory, and is deleted"]));
     commit(&members, 0, 5, 10);
     assert_command(&cluster, &[], 0, "node 1 has saved");
     assert_eq!(saved_records(&cluster, 1), Some(5));
