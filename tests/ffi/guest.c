@@ -29,6 +29,9 @@
 
 enum { PATIENCE_MS = 60000, PATIENCE_US = 1000 * PATIENCE_MS, TEXT_BYTES = 4096 };
 
+// The shard after the takeover's stream. It accepts plain records, because it may drop its oldest records.
+enum { PLAIN_SHARD = 1 };
+
 static const char *cluster;
 static const char *client_address;
 
@@ -93,11 +96,10 @@ static plimsoll_status connect_stream(uint64_t session, plimsoll_stream **stream
     return plimsoll_stream_connect("engine.socket", &options, stream);
 }
 
-// The refusal of a plain record beside a takeover is the node's answer on the client's own connection.
+// Appends a record, for which the client needs the role of a writer.
 static void use_client(plimsoll_client *client) {
     uint64_t index = 0;
-    CHECK(plimsoll_client_append(client, 0, (const uint8_t *)"x", 1, &index) == PLIMSOLL_INVALID);
-    CHECK(last_error_has("Beside a takeover"));
+    OK(plimsoll_client_append(client, PLAIN_SHARD, (const uint8_t *)"x", 1, &index));
 }
 
 static void use_stream(plimsoll_stream *stream) {
@@ -379,8 +381,9 @@ static const char *load(void *context, const char *directory) {
 
 static plimsoll_takeover *start_takeover(const plimsoll_node *node) {
     const plimsoll_engine engine = {.size_bytes = sizeof engine, .apply = apply, .save = save_in_child, .load = load};
+    const plimsoll_takeover_options options = {.size_bytes = sizeof options, .streams = PLAIN_SHARD};
     plimsoll_takeover *takeover = NULL;
-    OK(plimsoll_takeover_open(node, NULL, &takeover));
+    OK(plimsoll_takeover_open(node, &options, &takeover));
     OK(plimsoll_takeover_start(takeover, &engine));
     commit(takeover);
     return takeover;
