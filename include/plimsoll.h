@@ -1461,8 +1461,8 @@ plimsoll_status plimsoll_transactions_close(struct plimsoll_transactions *reader
 
 // Opens a writer in the client's cluster, and replaces the shard's earlier writer. From then on, the shard takes no
 // records of plain clients. On PLIMSOLL_OK, `*last` is the number of the shard's last record, or 0. `*writer` is a new
-// handle with connections of its own: free it with plimsoll_writer_close. PLIMSOLL_REFUSED_VERSION: a member runs an
-// earlier release.
+// handle with connections of its own: free it with plimsoll_writer_close. PLIMSOLL_REFUSED_VERSION: the leader runs
+// release 0.1.3, and waits for a member; upgrade or start the node that the error names.
 plimsoll_status plimsoll_writer_open(struct plimsoll_client *client,
                                      uint32_t shard,
                                      uint64_t *last,

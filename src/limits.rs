@@ -158,8 +158,8 @@ pub const TERM_MAX: u64 = 1 << 62;
 /// could use up all terms and prevent elections for good.
 pub const TERM_JUMP_MAX: u64 = 1 << 32;
 
-/// A term that no cluster exceeds by much, and that even a new node must accept. After a hole, a node of release 0.1.2
-/// may skip to its incarnation times 2^16.
+/// A term that no cluster exceeds by much, and that even a new node must accept. The stored data of release 0.1.2 may
+/// hold a term as high as a node's incarnation times 2^16.
 pub(crate) const TERM_REACH: u64 = 1 << 48;
 
 /// How far a received index or confirmation round may be ahead of both the known value and 2^56.

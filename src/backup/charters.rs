@@ -1,4 +1,4 @@
-//! The charters of a backup's shards. They are comments in its manifest, because earlier releases refuse further keys.
+//! The charters of a backup's shards. They are comments in its manifest, because release 0.1.3 refuses further keys.
 //!
 //! A line `# charter FIRST LAST GIVEN_UP WORD` stands for consecutive shards, with the last two
 //! [words](Charter::encode).

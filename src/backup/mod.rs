@@ -58,14 +58,13 @@ use crate::watermark::StreamBase;
 
 const FORMAT: u32 = 1;
 
-/// Format of a backup with stand-ins for lost entries. Earlier releases would restore them as if nothing were missing.
+/// Format of a backup with stand-ins for lost entries.
 const FORMAT_WITH_LOSSES: u32 = 2;
 
-/// Format of a backup with a writer. Earlier releases would restore its shard as open to every client.
+/// Format of a backup with a writer.
 const FORMAT_WITH_WRITERS: u32 = 3;
 
-/// Format of every backup of a cluster with bundles. Earlier releases would restore it as a cluster without them. The
-/// steps of a series have this format, too.
+/// Format of every backup of a cluster with bundles. The steps of a series have this format, too.
 const FORMAT_WITH_BUNDLES: u32 = 4;
 
 /// Directory of the engine's checkpoint.
@@ -73,7 +72,7 @@ pub(crate) const CHECKPOINT: &str = "checkpoint";
 
 const MANIFEST: &str = "manifest.toml";
 
-/// The beginning of the manifest's line with its date. It is a comment, because earlier releases refuse further keys.
+/// The beginning of the manifest's line with its date. It is a comment, because release 0.1.3 refuses further keys.
 const MADE_AT: &str = "# made at ";
 
 /// The beginning of the manifest's comment with the id of the founding. Only the full backups of a series have it.

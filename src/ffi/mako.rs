@@ -38,7 +38,7 @@ impl MakoHandle {
     /// Returns the locale and the node of a process in a run, and the name of its cluster in earlier releases.
     fn node_in_run(&self, run: &MakoRun, process: &str, root: &Path) -> Result<(usize, Config, String), CallError> {
         let (locale, mut config) = node_of(self.nodes(run.shard, run.lanes, root)?, process)?;
-        // Processes of earlier releases stamp no logs, and must not join.
+        // The name tells this run's data from a stored log without stamps, which has the earlier name.
         let cluster = config.cluster.replacen("mako-", "mako-shard-", 1);
         let earlier_cluster = std::mem::replace(&mut config.cluster, cluster);
         config.shards += 1;

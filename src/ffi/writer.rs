@@ -50,8 +50,8 @@ impl From<WriterError> for CallError {
 
 /// Opens a writer in the client's cluster, and replaces the shard's earlier writer. From then on, the shard takes no
 /// records of plain clients. On PLIMSOLL_OK, `*last` is the number of the shard's last record, or 0. `*writer` is a new
-/// handle with connections of its own: free it with plimsoll_writer_close. PLIMSOLL_REFUSED_VERSION: a member runs an
-/// earlier release.
+/// handle with connections of its own: free it with plimsoll_writer_close. PLIMSOLL_REFUSED_VERSION: the leader runs
+/// release 0.1.3, and waits for a member; upgrade or start the node that the error names.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_writer_open(
     client: *mut ClientHandle,

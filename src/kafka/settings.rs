@@ -69,7 +69,7 @@ pub(super) fn check<'a>(
         check_one(name, value, majority).map_err(|advice| {
             (ResponseError::InvalidConfig, format!("{name:.64}={:.64} {advice}", value.unwrap_or_default()))
         })?;
-        // A controller of an earlier release would take -1 for no retention.
+        // The controller reads a retention as an unsigned number.
         let is_for_ever = (name, value) == (RETENTION, Some("-1"));
         let value = if is_for_ever { Some(FOR_EVER_MS.to_string()) } else { value.map(str::to_owned) };
         checked.push((name.to_owned(), value));

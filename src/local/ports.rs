@@ -7,8 +7,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
-/// First port. The range ends below the ports that systems use for outgoing connections. It begins far above 17000,
-/// where earlier releases begin: those do not see these reservations.
+/// First port. The range ends below the ports that systems use for outgoing connections.
 const FIRST: u16 = 22_000;
 const LAST: u16 = 32_000;
 

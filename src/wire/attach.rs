@@ -1,6 +1,6 @@
 //! Attachment of an engine thread in another process: one packet each way over a Unix `SOCK_SEQPACKET` socket. A
 //! welcome carries descriptors: the rings' memory, the eventfd that wakes the lane, and the memory of the lane's
-//! doorbell. Earlier releases neither send the third descriptor nor use it.
+//! doorbell. A lane without a doorbell omits the third descriptor.
 //!
 //! ```text
 //! hello    0 magic             u32  "PLR1"

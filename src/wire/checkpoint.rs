@@ -13,7 +13,7 @@
 //! Checksums of the files are in the manifest.
 //!
 //! Different checkpoints can have equal manifests. A request for the manifest at offset 2^64 - 1 therefore gets the
-//! checkpoint's *tag*: up to 32 bytes that differ between the sender's checkpoints. Before 0.1.3, that piece is empty.
+//! checkpoint's *tag*: up to 32 bytes that differ between the sender's checkpoints.
 
 use bytemuck::{Pod, Zeroable};
 

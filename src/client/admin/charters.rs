@@ -44,7 +44,7 @@ impl ShardCharter {
 
 impl fmt::Display for ShardCharter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let caveat = if self.awaits_upgrade { "; a node of an earlier release follows its own file" } else { "" };
+        let caveat = if self.awaits_upgrade { "; it takes no change until all nodes are upgraded" } else { "" };
         write!(f, "{}, {}{caveat}", self.purpose.name(), self.rule)
     }
 }

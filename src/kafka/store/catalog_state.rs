@@ -23,7 +23,7 @@ pub(in crate::kafka) struct CatalogState {
     pub(super) changed_shards: BTreeSet<u32>,
 }
 
-/// Returns whether release 6ba5879 would not understand a change.
+/// Returns whether a change needs version 2 of the journal.
 pub(in crate::kafka) fn needs_version_2(change: &CatalogChange) -> bool {
     matches!(change, (CatalogKey::Topic(_), None) | (CatalogKey::Shard(_) | CatalogKey::Settings(_), _))
 }

@@ -78,7 +78,7 @@ impl PendingDeletions {
         let mut shards = Vec::new();
         for change in changes {
             if let (CatalogKey::Shard(shard), Some(CatalogValue::Generation(generation))) = *change {
-                // A controller of release 0.1.1 may have given away a shard whose earlier deletion is still pending.
+                // A deletion that is still pending in this shard may concern another topic.
                 let topic = (!self.0.contains_key(&shard)).then(|| name.to_owned());
                 self.0.insert(shard, PendingShard { generation, topic });
                 shards.push(shard);

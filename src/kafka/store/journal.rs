@@ -9,8 +9,8 @@
 //! Each record also names the last snapshot. A new leader reads from there on, and releases only earlier entries.
 //! Released entries stay readable until the log overwrites them.
 //!
-//! A journal has version 1 until it needs something of version 2, and keeps that version from then on. Release 6ba5879
-//! reads only version 1. `docs/log-format.md` lists the differences.
+//! A journal has version 1 until it needs something of version 2, and keeps that version from then on.
+//! `docs/log-format.md` lists the differences.
 
 use std::cell::Cell;
 use std::convert::Infallible;

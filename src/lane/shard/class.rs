@@ -2,7 +2,7 @@
 
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::log::record::{STATE_MARKER_BYTES, STATE_SESSION};
+use crate::log::record::STATE_SESSION;
 use crate::log::{NoRoom, RecordClass};
 use crate::raft::Raft;
 use crate::wire::client::{BusyReason, Outcome, SNAPSHOT_SERIAL, SubmitRequest};
@@ -12,10 +12,7 @@ impl<P: Platform> Context<P> {
     #[inline]
     pub(crate) fn class_of(&self, submit: &SubmitRequest<'_>) -> RecordClass {
         if submit.session == STATE_SESSION {
-            let is_rival = submit.timestamp.0 == 0 && submit.payload.len() > STATE_MARKER_BYTES;
-            let remaining_bytes =
-                if is_rival { self.log.space().rival_state_bytes(submit.shard, submit.serial) } else { submit.serial };
-            RecordClass::StatePart { remaining_bytes }
+            RecordClass::StatePart { remaining_bytes: submit.serial }
         } else if !self.is_reserved(submit.shard) {
             RecordClass::Record
         } else if submit.serial == SNAPSHOT_SERIAL {
@@ -38,8 +35,9 @@ impl<P: Platform> Context<P> {
 
     /// Returns the reason to reject a submit of this class, apart from room.
     ///
-    /// The timestamp of a state's part is the first index that its client has not read, or 0. The part is accepted only
-    /// if the client has read all other parts. So only one of the copies that store at once gets its part appended.
+    /// The timestamp of a state's part is the first index that its client has not read. The part is accepted only if
+    /// the client has read all other parts. So only one of the copies that store at once gets its part appended.
+    /// Timestamp 0 sets no such condition.
     #[inline]
     pub(super) fn class_rejection(
         &self,

@@ -16,6 +16,6 @@ fn part_is_accepted_only_from_a_copy_that_has_read_all_parts() {
     let Outcome::Committed { id, .. } = offer(2) else { panic!("the first part is rejected") };
     assert_eq!(offer(id.index.0), Outcome::Busy(BusyReason::Earlier));
     assert!(matches!(offer(id.index.0 + 1), Outcome::Committed { .. }));
-    assert!(matches!(offer(0), Outcome::Committed { .. }), "copies of release 89933f13 name no index");
+    assert!(matches!(offer(0), Outcome::Committed { .. }), "timestamp 0 sets no condition");
     assert_eq!(bench.lane.peek(ShardId(0), id.index).unwrap().timestamp, 0);
 }

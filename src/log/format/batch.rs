@@ -26,10 +26,10 @@ pub(in crate::log) const CIRCULAR_LOG: u8 = 2;
 /// Version of a circular log from its first rewritten entry on.
 pub(in crate::log) const REWRITTEN_LOG: u8 = crate::limits::REWRITTEN_LOG_VERSION;
 
-/// Version of a log from the first entry of a writer on. Earlier releases would let any record follow that entry.
+/// Version of a log from the first entry of a writer on. Only records of a writer may follow that entry.
 pub(in crate::log) const NUMBERED_LOG: u8 = crate::limits::NUMBERED_LOG_VERSION;
 
-/// Version of a log that may hold bundles. Earlier releases would take their flag for damage.
+/// Version of a log that may hold bundles.
 pub(in crate::log) const BUNDLED_LOG: u8 = crate::limits::BUNDLED_LOG_VERSION;
 
 /// Smallest block of any disk. Batches begin at multiples of it on every disk.

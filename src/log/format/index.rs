@@ -43,7 +43,7 @@ pub(in crate::log) const INDEX_WRITE: WriteSequence = WriteSequence(u64::MAX);
 /// Bits in [`ExtentRow::bytes_and_flags`].
 const HAS_STATE: u32 = 1;
 const IS_REWRITTEN: u32 = 2;
-/// The extent has entries up to [`ShardRow::released`], and none of them is a record. Earlier releases ignore this.
+/// The extent has entries up to [`ShardRow::released`], and none of them is a record.
 const RELEASES_NO_RECORD: u32 = 4;
 const FLAGS: u32 = 7;
 

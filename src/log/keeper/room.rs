@@ -44,12 +44,6 @@ impl SpaceView<'_> {
         record::span_bytes(len_bytes) as u64 * segment_bytes / usable_bytes
     }
 
-    /// Returns the room that a part needs if its copy does not wait for other copies, as those of release 89933f13.
-    pub(crate) fn rival_state_bytes(&self, shard: ShardId, remaining_bytes: u64) -> u64 {
-        let begun = self.shards.logs.iter().find(|log| log.shard == shard).map(|log| log.retention.begun);
-        remaining_bytes.saturating_add(begun.unwrap_or_default().kept_from_rival(remaining_bytes))
-    }
-
     /// Returns which entries the log has room to patch.
     pub(in crate::log) fn patch_room(&self) -> PatchRoom {
         let head = self.head();

@@ -139,7 +139,6 @@ impl BatchWriter {
             self.head.require_version(batch::BUNDLED_LOG);
         }
         match header.kind() {
-            // Older builds do not know releases, and must not mistake them for an incomplete write.
             Some(RecordKind::Release) => self.head.require_version(batch::CIRCULAR_LOG),
             Some(RecordKind::Members) => self.append_members(shards, position, Index(header.index), place),
             _ => {}
@@ -245,7 +244,6 @@ impl BatchWriter {
 
     /// Notes the members that an appended entry names.
     fn append_members(&mut self, shards: &mut Shards, position: usize, index: Index, place: LogPosition) {
-        // Older builds do not know such entries, and must not mistake them for an incomplete write.
         self.head.require_version(batch::CIRCULAR_LOG);
         let record = self.batch_bytes_mut(place, record::span_bytes(MEMBERS_BYTES));
         let mut payload = [0; MEMBERS_BYTES];
@@ -268,7 +266,6 @@ impl BatchWriter {
         let payload = log.set_base(cluster, log.before, state);
         let span_bytes = record::span_bytes(payload.len());
         let Some(place) = self.allocate(disk, shards, span_bytes, priority, "a base") else { return };
-        // Older builds do not know bases, and must not mistake them for an incomplete write.
         let has_writer = WriterState::of_base(state) != WriterState::Plain;
         self.head.require_version(if has_writer { batch::NUMBERED_LOG } else { batch::CIRCULAR_LOG });
         let log = &mut shards.logs[position];

@@ -95,7 +95,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         Ok(is_behind)
     }
 
-    /// Fails if a stored state includes given-up commands. Programs before 0.1.3 know no charter, and apply them.
+    /// Fails if a stored state includes given-up commands. Only programs before 0.1.3 have stored such states.
     fn check_not_given_up(&self, stored: &MachineState<M>, given_up: Index) -> CopyResult<(), A> {
         if stored.sessions.oldest().is_none_or(|(.., index)| index > given_up) {
             return Ok(());

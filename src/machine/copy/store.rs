@@ -11,7 +11,7 @@
 //! A log can drop the parts of a state only after a later state is complete, and it keeps room for one more state. So
 //! only one state is written at a time. The leader rejects a part whose copy has not read all earlier parts. A copy
 //! that finds a begun state waits for it. If no further part comes, it computes the same bytes and finishes that state.
-//! Only the copy of a marker writes its first part, because copies of release 89933f13 wait for nobody.
+//! That needs the first part, which names the state's index and checksum. After a lone marker, the copy begins anew.
 
 use core::time::Duration;
 
@@ -140,8 +140,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let kept = self.access.kept_by_leader().await?;
             if !kept.accepts_states {
                 return Err(CopyError::State(
-                    "it accepts none, because it is an engine's shard or the cluster may return to an earlier release; \
-                     choose another shard, or keep the state in a file"
+                    "it accepts none, because it is an engine's shard or a node of 0.1.3 holds the way back; choose \
+                     another shard, or keep the state in a file"
                         .into(),
                 ));
             }

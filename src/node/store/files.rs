@@ -11,7 +11,7 @@ use crate::node::error::StartError;
 use crate::os::errno::is_lost_data;
 use crate::types::{StoreId, crc32c};
 
-/// The start of an optional first line with the checksum of the others. Releases before 0.1.2 see a comment.
+/// The start of an optional first line with the checksum of the others. The line is a comment in TOML.
 const CHECKSUM: &str = "# checksum ";
 
 /// The file whose content a node can learn anew.

@@ -108,8 +108,8 @@ fn greet(config: &Config, member: &Member, security: &Security) -> io::Result<Pr
             let is_node = has_role && !refuses_as_node(member, security).unwrap_or(false);
             Ok(if is_node { connected } else { no_role })
         }
-        // Earlier releases close the connection of a certificate without a role.
-        Ok(_) => Ok(no_role),
+        Ok(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+        // A peer refuses without reading the hello. That resets the connection, so a lost refusal is not sent again.
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(no_role),
         Err(error) => Err(error),
     }

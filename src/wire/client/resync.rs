@@ -1,4 +1,4 @@
-//! The messages that replace an engine's tables by a peer's checkpoint. They exist since wire version 7.
+//! The messages that replace an engine's tables by a peer's checkpoint.
 //!
 //! An operator sends each step as request 37 to shard 0, on one connection. The node answers with a `u64` instead of
 //! records: 0, or the code of a [`ResyncProblem`]. It passes the steps to its engine in the answers to the lease.
@@ -28,7 +28,7 @@ pub enum ResyncStep {
 pub(crate) enum ResyncProblem {
     /// No engine holds a lease, or the lease has ended meanwhile.
     NoEngine = 1,
-    /// The engine uses no checkpoints, or its library is of an earlier release.
+    /// The engine uses no checkpoints.
     Unsupported = 2,
     /// The engine takes part in another resync, or this connection has not halted the engine.
     OutOfTurn = 3,

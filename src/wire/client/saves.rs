@@ -1,4 +1,4 @@
-//! The messages about an engine's checkpoints. They exist since wire version 7.
+//! The messages about an engine's checkpoints.
 //!
 //! An operator's request 35 goes to shard 0. The node gives it a number, and passes the highest number to its engine
 //! in a [`SaveAdvice`]. The engine's lease returns that number in a [`SaveReport`]. The node then answers with the code
@@ -59,7 +59,7 @@ pub(crate) enum SaveAnswer {
     Failed(SaveProblem),
     /// No engine holds a lease, or the lease has ended meanwhile.
     NoEngine,
-    /// The engine saves no checkpoints, or its library is of an earlier release.
+    /// The engine saves no checkpoints.
     Unsupported,
     /// The engine's tables differ from the tables of a majority.
     Diverged,

@@ -49,17 +49,18 @@ fn begun_state_takes_its_room_from_the_kept_room() {
 }
 
 #[test]
-fn rivals_leave_room_for_the_most_advanced_state_and_one_more() {
+fn missing_length_follows_the_most_advanced_state() {
     let mut begun = BegunStates::default();
     begun.note_marker();
-    assert_eq!(begun.kept_from_rival(900), 0);
     begun.note_part(300, 900);
     begun.note_marker();
     begun.note_part(100, 900);
-    assert_eq!([600, 800].map(|remaining| begun.kept_from_rival(remaining)), [0, 1500]);
+    assert_eq!(begun.missing_bytes, 600);
     begun.note_part(600, 600);
+    begun.note_part(100, 800);
+    assert_eq!(begun.missing_bytes, 0, "this part follows a complete state");
     begun.forget();
-    assert_eq!(begun.kept_from_rival(800), 900, "its parts follow the complete state");
     begun.note_marker();
-    assert_eq!(begun.kept_from_rival(900), 0);
+    begun.note_part(100, 900);
+    assert_eq!(begun.missing_bytes, 800);
 }
