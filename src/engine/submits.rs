@@ -65,14 +65,20 @@ impl<P: StreamPort> SubmitPath<P> {
         room: &mut Option<BundleMemory>,
     ) -> Result<(), SubmitRefusal> {
         match self {
-            SubmitPath::Streams(streams) => {
-                streams.reserve(stream, epoch, len_bytes)?;
-                if room.as_ref().is_none_or(|room| room.capacity() < len_bytes) {
-                    *room = Some(BundleMemory::new(len_bytes.next_power_of_two()));
-                }
-                Ok(())
-            }
-            SubmitPath::Bundles(bundler) => bundler.reserve(stream, epoch, len_bytes, room),
+            SubmitPath::Streams(streams) => streams.reserve(stream, epoch, len_bytes)?,
+            SubmitPath::Bundles(bundler) => bundler.admit(SubmittingThread::Owner, stream, epoch, len_bytes)?,
+        }
+        if room.as_ref().is_none_or(|room| room.capacity() < len_bytes) {
+            *room = Some(self.new_room(len_bytes));
+        }
+        Ok(())
+    }
+
+    /// Returns memory for an owner's record of this length.
+    fn new_room(&self, len_bytes: usize) -> BundleMemory {
+        match self {
+            SubmitPath::Bundles(bundler) if bundler.travels_alone(len_bytes) => bundler.memory_alone(len_bytes),
+            _ => BundleMemory::new(len_bytes.next_power_of_two()),
         }
     }
 

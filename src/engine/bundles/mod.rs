@@ -312,7 +312,7 @@ impl<P: StreamPort> Bundler<P> {
     }
 
     /// Returns memory for a transaction that travels alone.
-    fn memory_alone(&self, len_bytes: usize) -> BundleMemory {
+    pub(super) fn memory_alone(&self, len_bytes: usize) -> BundleMemory {
         let capacity = MemoryPool::capacity_for(self.options.bundle_bytes, len_bytes);
         self.locked(|sender| sender.queue.pool.take(capacity)).unwrap_or_else(|| BundleMemory::new(capacity))
     }
@@ -348,26 +348,6 @@ impl<P: StreamPort> Bundler<P> {
 
     pub(crate) fn disown(&self, stream: ShardId) {
         self.quotas.of(stream).is_owned.store(false, Ordering::Relaxed);
-    }
-
-    /// Admits the owner's next transaction, and makes `room` long enough for it.
-    #[inline]
-    pub(crate) fn reserve(
-        &self,
-        stream: ShardId,
-        epoch: Epoch,
-        len_bytes: usize,
-        room: &mut Option<BundleMemory>,
-    ) -> Result<(), SubmitRefusal> {
-        self.admit(SubmittingThread::Owner, stream, epoch, len_bytes)?;
-        if room.as_ref().is_none_or(|room| room.capacity() < len_bytes) {
-            *room = Some(if self.travels_alone(len_bytes) {
-                self.memory_alone(len_bytes)
-            } else {
-                BundleMemory::new(len_bytes.next_power_of_two())
-            });
-        }
-        Ok(())
     }
 
     /// Submits the first bytes of a reserved room. A long transaction takes the room with it, instead of being copied.

@@ -36,6 +36,9 @@ impl Turnstile {
 }
 
 /// Repeats a call until it has room.
+///
+/// It polls, because the call itself frees room: it processes the node's outcomes. A wake-up would also cost every
+/// commit a check for waiters.
 #[inline]
 fn while_busy<T>(mut call: impl FnMut() -> Result<T, SubmitRefusal>) -> Result<T, SubmitRefusal> {
     loop {
