@@ -37,7 +37,7 @@ impl SpaceView<'_> {
         self.admit(shard, RecordClass::Record, self.bytes_of_all(len_bytes))
     }
 
-    /// Returns the room that all parts of a record need.
+    /// Returns the bytes of the log that all parts of a record need, including the waste at the ends of segments.
     pub(in crate::log) fn bytes_of_all(&self, len_bytes: usize) -> u64 {
         let segment_bytes = self.head().segment_bytes;
         let usable_bytes = segment_bytes.saturating_sub(SEGMENT_WASTE_BYTES).max(segment_bytes / 2);

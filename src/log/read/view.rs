@@ -106,8 +106,8 @@ impl<'a> EntryView<'a> {
         assert!(next == end, "a ready span stays in memory for the turn");
     }
 
-    /// Visits the extents from the one that holds `from` on, with their bytes, until `give` returns false. Ends at the
-    /// first entry that is not in memory, and returns its index.
+    /// Passes a shard's extents and their bytes to `give`, until `give` returns false. Begins with the extent that
+    /// holds `from`. Stops at the first entry that is not in memory, and returns the index of that entry.
     pub(super) fn visit_extents(
         &self,
         shard: usize,

@@ -94,7 +94,7 @@ impl BatchWriter {
         sequence <= self.head.durable
     }
 
-    /// Returns the length of the oldest write in flight, and of the later writes that the disk has finished before it.
+    /// Returns the bytes of the oldest write in flight, plus the bytes of all later writes that the disk has finished.
     pub(crate) fn oldest_work_bytes(&self) -> usize {
         self.in_flight.oldest_work_bytes()
     }
@@ -114,7 +114,7 @@ impl BatchWriter {
         self.head.durable
     }
 
-    /// Returns the format version of the batches, and at least that of a circular log.
+    /// Returns the format version of the batches, or the version of a circular log if that is higher.
     pub(crate) fn written_format(&self) -> u8 {
         self.head.version.max(batch::CIRCULAR_LOG)
     }
@@ -139,7 +139,7 @@ impl BatchWriter {
         record::check_base(base, ClusterId(self.head.identity.cluster), shard, before)
     }
 
-    /// Returns the length of the longest append that a log like this one can store, because a batch lies within one
+    /// Returns the length of the longest append that a log with these sizes can store, because a batch lies within one
     /// segment. Only the simulator has segments so small that this is below the protocol's limit.
     #[inline]
     pub(crate) fn append_bytes_max(&self) -> usize {

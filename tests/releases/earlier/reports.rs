@@ -41,7 +41,7 @@ fn start(program: &Path) -> Cluster {
     cluster
 }
 
-/// Returns the body of a route on the first node. Only leaders have some metrics, so those come from all nodes.
+/// Returns the body of a route on the first node. Only leaders have some metrics, so metrics come from all nodes.
 fn get(cluster: &Cluster, route: &str) -> Option<String> {
     let nodes = if route == "/metrics" { usize::MAX } else { 1 };
     cluster.ids().iter().take(nodes).map(|node| get_from(cluster.config(*node), route)).collect()
@@ -107,7 +107,8 @@ fn report(cluster: &Cluster, arguments: &str) -> String {
     String::from_utf8(command(cluster, arguments).output().unwrap().stdout).unwrap()
 }
 
-/// Returns the names of metrics in a source tree. They include those of TLS, RDMA and DPDK, which no node here reports.
+/// Returns the names of the metrics in a source tree. They include the metrics of TLS, RDMA and DPDK, which no node of
+/// this test reports.
 fn metric_names(tree: &Path) -> BTreeSet<String> {
     let mut grep = Command::new("grep");
     grep.args(["-rhoE", r#""plimsoll_[a-z0-9_]+""#, "--include=*.rs", "--exclude=tests*"]);

@@ -111,9 +111,9 @@ impl ShardStream {
         }
     }
 
-    /// Notes that a whole record was rejected. Later ones are rejected too until the engine resubmits it.
+    /// Notes that a whole record was rejected. Later records are rejected too, until the engine resubmits it.
     pub(crate) fn note_rejected(&mut self, streams: Option<&LaneStreams>, stamp: Stamp, outcome: &Outcome) {
-        // A stamp at or before the last one leaves no gap.
+        // A stamp at or before the last stamp leaves no gap.
         if self.last_appended().is_some_and(|last| stamp > last) {
             self.note_gap(streams, stamp, outcome);
         }
@@ -192,9 +192,10 @@ impl ShardStream {
 
     /// Returns the reason why the registry shard's leader may not register this stream.
     ///
-    /// The registry stream must be registered first, because a stream before it would count alone. After its end no
-    /// stream is registered, because the floor would leave it no stamp. Nor is one between its end of an epoch and the
-    /// next epoch. Each stream thus counts, and ends, in every epoch from that of its floor on.
+    /// The registry stream must be registered first, because an earlier stream would decide the watermark alone. No
+    /// stream is registered after the registry stream has ended, because the floor would leave the new stream no stamp.
+    /// No stream is registered between the registry stream's end of an epoch and the next epoch. Each stream therefore
+    /// counts, and ends, in the epoch of its floor and in every later epoch.
     fn may_register(&self, raft: &Raft, table: &WatermarkTable, stream: ShardId) -> Result<(), Outcome> {
         let Some(leader) = &self.leader else {
             return Err(Outcome::NotLeader { leader: raft.leader() });
