@@ -423,10 +423,7 @@ impl<P: Platform> Lane<P> {
                     catch_up::on_fetched(cx);
                 }
                 LogEvent::Damaged(error) => cx.observer.log_damaged(&error),
-                LogEvent::Repair(note) => {
-                    cx.observer.log_repair(&note);
-                    super::shard::members::adopt_repaired_members(shards, cx);
-                }
+                LogEvent::Repair(note) => cx.observer.log_repair(&note),
                 LogEvent::NoSpace(error) => cx.observer.disk_space_changed(Some(&error)),
                 LogEvent::SpaceFreed => cx.observer.disk_space_changed(None),
                 LogEvent::Failed(error) => return Err(StopReason::Disk(error)),

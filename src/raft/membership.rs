@@ -167,7 +167,7 @@ impl Raft {
     pub(super) fn may_campaign(&self) -> bool {
         let is_meant = self.members.stores.of(self.id) == self.store_tag;
         let is_member = self.members.electors().contains(self.id) || self.members_index > self.commit;
-        is_meant && is_member && !self.lacks_entries()
+        is_meant && is_member && !self.is_below_floor()
     }
 
     /// Returns whether this leader has committed an entry of its own term, and the members in force.

@@ -154,8 +154,6 @@ pub struct Raft {
     abstains_until: Time,
     /// The node votes as if its log reached this entry, and starts no election before it does.
     floor: EntryId,
-    /// The last entry that may name members which this node does not know; 0 if there is none.
-    last_guess: Index,
     suspicion: Option<LostLeader>,
     state: RoleState,
     fitness: Fitness,
@@ -223,7 +221,6 @@ impl Raft {
             election_at: now,
             abstains_until: Time(0),
             floor: EntryId::default(),
-            last_guess: Index::ZERO,
             suspicion: None,
             state: RoleState::Follower(Follower::new(recovered.committed)),
             fitness: Fitness::Fit,

@@ -6,14 +6,12 @@
 //! A node that has kept its vote follows at once, with the end of its term as its floor. Any other node gets no message
 //! until its caller knows the term of every other node. It may have voted in the highest of these terms, so it votes
 //! only in later terms.
-//!
-//! A node also starts no election while it has only guessed an entry after its members. That entry may name others.
 
 use super::effects::Effects;
 use super::follower::Follower;
 use super::local_log::LocalLog;
 use super::{InitialState, Raft, RoleState};
-use crate::types::{EntryId, Index, Term, Time, Vote};
+use crate::types::{EntryId, Index, Term, Vote};
 
 impl Raft {
     /// Starts no election until [`Raft::lower_floor`] is called.
@@ -42,13 +40,6 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower in this term, if it is higher than the node's term.
-    pub(crate) fn enter_term(&mut self, now: Time, term: Term, effects: &mut Effects) {
-        if term > self.vote.term {
-            self.become_follower(now, term, None, effects);
-        }
-    }
-
     pub(crate) fn lower_floor(&mut self, floor: EntryId) {
         self.floor = self.floor.min(floor);
     }
@@ -60,26 +51,6 @@ impl Raft {
 
     pub(crate) fn floor(&self) -> EntryId {
         self.floor
-    }
-
-    /// Sets the last entry whose content no node knows, or 0.
-    pub(crate) fn set_last_guess(&mut self, index: Index) {
-        self.last_guess = index;
-    }
-
-    /// Returns whether guessed entries prevent the node's elections for good, because no leader can replace them.
-    pub(crate) fn has_committed_guess(&self) -> bool {
-        self.members_index < self.last_guess && self.last_guess <= self.commit
-    }
-
-    /// Returns whether the node knows a leader that has committed an entry of its own term.
-    pub(crate) fn has_established_leader(&self) -> bool {
-        self.leader.is_some() && self.term_at(self.commit) == Some(self.vote.term)
-    }
-
-    /// Returns whether the node may lack entries that it has acknowledged, or that name its members.
-    pub(crate) fn lacks_entries(&self) -> bool {
-        self.is_below_floor() || self.last_guess > self.members_index
     }
 
     /// Returns the entry that a candidate's log must reach.

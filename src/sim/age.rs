@@ -40,7 +40,7 @@ impl ClusterAge {
             return ClusterAge::default();
         }
         let incarnation = TEN_YEARS_S / 60 * 64;
-        // A node of release 0.1.2 skips to the third term after a hole.
+        // Stored logs may have the third term, to which release 0.1.2 has skipped after a hole.
         let term = *random.pick(&[TEN_YEARS_S, (1 << 32) - 3, incarnation << 16]);
         let index = *random.pick(&[2_000_000 * TEN_YEARS_S, (1 << 32) - 40, (1 << 40) - 40]);
         ClusterAge {

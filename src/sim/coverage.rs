@@ -46,10 +46,8 @@ const EXCLUSIONS: [(&[&str], &[&str], &str); 6] = [
 ];
 
 /// The branches that a series need not take.
-const UNREACHED: [(SurveyBranch, &str); 2] = [
-    (SurveyBranch::LastRecordGivenUp, "the simulated disks keep a copy of each committed entry"),
-    (SurveyBranch::GuessSettled, "the simulated disks keep a copy of each committed entry; the model has gaps"),
-];
+const UNREACHED: [(SurveyBranch, &str); 1] =
+    [(SurveyBranch::LastRecordGivenUp, "the simulated disks keep a copy of each committed entry")];
 
 /// The number of runs with each pair of features, and with each branch.
 #[derive(Clone, Debug, Default)]

@@ -4,7 +4,6 @@
 //! The drill only prepares that situation, and ends early if a step does not come about. The oracle checks safety.
 
 use super::failover::SHARD;
-use super::journal::JournalCopies;
 use super::net::node_id;
 use super::plan::{Fault, Plan};
 use super::sectors::LostPart;
@@ -41,7 +40,7 @@ impl Simulator {
         }
     }
 
-    /// The former only voter loses its journal, and the growth from the middle of its log.
+    /// The former only voter loses the growth from the middle of its log, and misplaces its journal.
     fn strike_founder(&mut self) -> Option<()> {
         self.set_voters(1)?;
         let growth = self.grow()?;
@@ -51,7 +50,7 @@ impl Simulator {
         self.start(0);
         self.run_for(3 * self.plan.election_ns);
         self.lose_growth(0, growth, LostPart::Batches)?;
-        self.env.borrow_mut().nodes[0].disk.journal = JournalCopies::default();
+        self.env.borrow_mut().nodes[0].disk.journal.misplace();
         self.split_off(0..1);
         Some(())
     }

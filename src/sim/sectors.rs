@@ -372,16 +372,6 @@ impl Simulator {
         true
     }
 
-    /// Returns whether a node has guessed entries, and so starts no election, while another node may need its earlier
-    /// entries. Their shard may then get no leader.
-    pub(super) fn is_blocked_by_guess(&self) -> bool {
-        (0..self.plan.shards).map(ShardId).any(|shard| {
-            let lacking = self.lanes.iter().flatten().filter(|lane| !lane.is_suspended(shard));
-            let lacking = Vec::from_iter(lacking.filter_map(|lane| lane.raft(shard)).filter(|it| it.lacks_entries()));
-            lacking.len() > 1 && lacking.iter().any(|raft| !raft.is_below_floor())
-        })
-    }
-
     /// Returns whether the floor of a node lies after an entry without a copy. No node can tell whether that entry was
     /// committed, so their shard may get no leader that commits.
     pub(super) fn is_floor_beyond_last_copy(&self, env: &Environment) -> bool {
@@ -399,9 +389,12 @@ impl Simulator {
 
     pub(super) fn may_lose_range(&self, env: &Environment, node: usize, place: &DiskRange, part: LostPart) -> bool {
         let disk = &env.nodes[node].disk;
-        // A hole with the only copy of an entry leads to a guess, which soon stops a cluster with many holes.
-        let may_guess = part == LostPart::End || !self.plan.aims_at_damage() || self.plan.seed.is_multiple_of(4);
-        !disk.corrupted && disk.sectors.items_in(place).iter().all(|item| self.may_lose(env, node, *item, may_guess))
+        // A hole with the only copy of an entry soon stops a cluster with many holes.
+        let may_be_last = part == LostPart::End || !self.plan.aims_at_damage() || self.plan.seed.is_multiple_of(4);
+        // A node with a hole and without a journal would never start again.
+        let may_start = disk.journal.is_established() || part == LostPart::End && !disk.has_losses();
+        let may_lose = |item: &StoredItem| self.may_lose(env, node, *item, may_be_last);
+        may_start && !disk.corrupted && disk.sectors.items_in(place).iter().all(may_lose)
     }
 
     /// Returns whether every committed entry keeps a whole copy, or a base, if this node's disk is lost.

@@ -44,7 +44,7 @@ fn describe(counts: &ModelCounts) -> String {
         (counts.courses, "courses"),
         (counts.steps, "steps"),
         (counts.doubts, "doubts"),
-        (counts.guesses, "guesses"),
+        (counts.links, "links"),
         (counts.gaps, "gaps"),
         (counts.commits, "commits after a loss"),
     ];

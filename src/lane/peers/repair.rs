@@ -12,7 +12,6 @@ use super::survey::Surveys;
 use super::{catch_up, survey};
 use crate::lane::context::Context;
 use crate::lane::events::Impairment;
-use crate::lane::shard::members::adopt_repaired_members;
 use crate::lane::shard::{Shard, position_of};
 use crate::lane::{Observer, Platform};
 use crate::limits::ENTRY_BYTES_MAX;
@@ -166,8 +165,6 @@ impl LaneRepairs {
             LogEvent::Repair(note) => cx.observer.log_repair(&note),
             _ => has_fetched = true,
         });
-        // While other damage remains, only a tick reports a patch.
-        adopt_repaired_members(shards, cx);
         if has_fetched {
             cx.active.insert_all();
             catch_up::on_fetched(cx);

@@ -5,8 +5,7 @@
 //!   entries is usually enough.
 //! - A shard *in doubt* may have lost its last entries. It follows with a floor (`raft/recovery.rs`), which the answer
 //!   of a leader or of all other nodes lowers. The doubt ends when the log has reached the floor.
-//! - A shard without a journal may also have lost its vote, so it follows only after all answers. It guesses the terms
-//!   that no peer has.
+//! - A shard without a journal may also have lost its vote, so it follows only after all answers.
 //!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
 //! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
@@ -20,9 +19,7 @@ use crate::lane::context::Context;
 use crate::lane::context::streams::LaneStreams;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
-use crate::log::{
-    ChainMeans, DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, SurveyAnswers, Surveyor,
-};
+use crate::log::{DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, SurveyAnswers, Surveyor};
 use crate::raft::{InitialState, Input, Role};
 use crate::types::{EntryId, Index, NodeSet, ShardId};
 
@@ -40,8 +37,6 @@ const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
 pub(crate) enum SurveyBranch {
     /// An unlinked shard begins with the base of a peer.
     LinkedWithBase,
-    /// An unlinked shard guesses entries that no node has.
-    Guessed,
     /// A shard waits only for nodes without a vote.
     NonVoterAwaited,
     /// A suspended shard has all answers, and still cannot go on.
@@ -52,8 +47,6 @@ pub(crate) enum SurveyBranch {
     FloorFromLeader,
     /// A shard drops its answers, because a peer has connected.
     BegunAgain,
-    /// A shard takes guessed entries for entries without members.
-    GuessSettled,
     /// A shard resumes with the answer of another node in doubt, and so skips terms.
     TermsSkipped,
     /// A running shard begins with the base of a peer, which has dropped a lost entry.
@@ -68,15 +61,13 @@ pub(crate) enum SurveyBranch {
 
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 impl SurveyBranch {
-    pub(crate) const ALL: [SurveyBranch; 13] = [
+    pub(crate) const ALL: [SurveyBranch; 11] = [
         SurveyBranch::LinkedWithBase,
-        SurveyBranch::Guessed,
         SurveyBranch::NonVoterAwaited,
         SurveyBranch::AnswersInsufficient,
         SurveyBranch::BelowFloor,
         SurveyBranch::FloorFromLeader,
         SurveyBranch::BegunAgain,
-        SurveyBranch::GuessSettled,
         SurveyBranch::TermsSkipped,
         SurveyBranch::SkippedToBase,
         SurveyBranch::LastRecordGivenUp,
@@ -94,10 +85,6 @@ pub(super) struct ShardSurvey {
     pub(super) overdue: Option<Index>,
     /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
     base_write: Option<u64>,
-    /// Whether a guessed entry may name the members in force.
-    has_guess: bool,
-    /// The last entry with members, once a round has shown that no node knows later members.
-    cleared_after: Option<Index>,
     /// Whether the operator has learnt that the last committed entries may be lost.
     has_warned: bool,
     /// One bit for each [`SurveyBranch`] that the shard has taken.
@@ -123,7 +110,7 @@ impl ShardSurvey {
 
     /// Returns whether the shard has no further question.
     pub(super) fn is_done<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> bool {
-        self.is_sure(shard, cx) && !self.has_guess && self.overdue.is_none()
+        self.is_sure(shard, cx) && self.overdue.is_none()
     }
 
     /// Takes the steps that the answers allow. `ticks` is the time for which the lane has had surveys.
@@ -135,9 +122,6 @@ impl ShardSurvey {
         } else if let Some(lost) = self.overdue {
             self.skip_dropped(shard, cx, lost);
             self.give_up_last_record(shard, cx);
-        }
-        if self.has_guess {
-            self.review_guesses(shard, cx);
         }
         if !cx.log.shard(shard.id).is_unlinked() && self.base_write.is_none() {
             self.advance_linked(shard, cx);
@@ -158,7 +142,7 @@ impl ShardSurvey {
     /// Returns the nodes without whose answer the shard cannot go on.
     fn awaited<P: Platform>(&self, shard: &Shard, cx: &Context<P>) -> NodeSet {
         let has_leader = self.answers.sketches().any(|(node, _)| Some(node) == shard.raft.leader());
-        if !shard.recovery.is_suspended() && (has_leader || !shard.raft.lacks_entries()) {
+        if !shard.recovery.is_suspended() && (has_leader || !shard.raft.is_below_floor()) {
             return NodeSet::default();
         }
         let surveyor = shard.surveyor(cx);
@@ -180,14 +164,11 @@ impl ShardSurvey {
         if lacks_room || base.is_some_and(|peer| !cx.may_begin(shard.id, chain.before, peer)) {
             return;
         }
-        let own = cx.log.sketch(shard.id, HOPELESS_TICKS);
-        let has_copies = chain.guesses(&[peers.as_slice(), &[&own]].concat()).is_empty();
         let RecoveredShard { vote, before, committed, last, terms, .. } = cx.log.link(shard.id, &chain, &peers);
         self.base_write = base.map(|_| cx.log.writer().newest_write());
         shard.pending.resume(before.index, last.get().index);
         shard.raft.resume_with(InitialState { vote, before, committed, last, terms }, &mut cx.effects);
-        self.has_guess = true;
-        self.note(SurveyBranch::TermsFromJournal, means == ChainMeans::Loose && !has_copies);
+        self.note(SurveyBranch::TermsFromJournal, chain.needs_journal);
         self.note(SurveyBranch::LinkedWithBase, chain.base_of.is_some());
         shard.update_members(cx);
         shard.stream.restore(cx, shard.position);
@@ -238,7 +219,7 @@ impl ShardSurvey {
         if (!is_in_doubt || cx.log.is_journaled(shard.id)) && shard.recovery.resume() {
             shard.raft.lower_floor_to_term();
         }
-        if (is_in_doubt || shard.raft.has_committed_guess()) && cx.log.writer().room_for_vote().is_ok() {
+        if is_in_doubt && cx.log.writer().room_for_vote().is_ok() {
             self.use_answers(shard, cx);
         }
         if is_in_doubt && !shard.raft.is_below_floor() && cx.log.writer().room_for_vote().is_ok() {
@@ -270,9 +251,6 @@ impl ShardSurvey {
                 shard.step(cx, Input::Tick, &[]);
             }
         }
-        if !shard.recovery.is_suspended() && shard.raft.has_committed_guess() && end.clears_guesses(&surveyor.own) {
-            self.clear_guesses(shard, cx, &end, Index(surveyor.own.in_force.index));
-        }
     }
 
     /// Tells the operator once if entries after `last` may have been committed. A leader would still have them.
@@ -293,36 +271,6 @@ impl ShardSurvey {
             );
             cx.observer.possible_loss(shard.id, &what);
         }
-    }
-
-    /// Lets the shard campaign with the members of this entry, above all terms that forgotten members may have had.
-    fn clear_guesses<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, end: &RoundEnd, members: Index) {
-        self.cleared_after = Some(members);
-        shard.wake(cx);
-        shard.raft.set_last_guess(Index::ZERO);
-        shard.raft.enter_term(cx.now, end.term, &mut cx.effects);
-        shard.step(cx, Input::Tick, &[]);
-        let what = format!(
-            "every node has lost some committed entries, and no journal tells whether they named members. The shard \
-             goes on with the voters {}. Check them with `plimsoll members list`",
-            shard.raft.members().voters
-        );
-        cx.observer.possible_loss(shard.id, &what);
-    }
-
-    /// Notes whether guessed entries may still name the members in force. Cleared guesses become facts once a leader
-    /// has committed with the known members: a node with a shorter log can then win no election with these members.
-    fn review_guesses<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
-        if let Some(members) = self.cleared_after.filter(|_| shard.raft.has_established_leader()) {
-            cx.log.settle_guesses(shard.id, members);
-            self.note(SurveyBranch::GuessSettled, true);
-        }
-        let last = cx.log.review_guesses(shard.id);
-        if self.cleared_after.is_none() {
-            shard.raft.set_last_guess(last);
-        }
-        self.has_guess = last > Index::ZERO;
-        self.note(SurveyBranch::Guessed, self.has_guess);
     }
 }
 

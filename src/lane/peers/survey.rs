@@ -72,7 +72,7 @@ impl Surveys {
             shard.recovery.is_suspended(),
             log.shard(shard.id).is_unlinked(),
             log.shard(shard.id).is_in_doubt(),
-            shard.raft.lacks_entries(),
+            shard.raft.is_below_floor(),
             shard.recovery.awaited(),
         ))
     }
@@ -222,7 +222,7 @@ impl Surveys {
     }
 
     fn warn_of_waiting<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
-        let is_stuck = |shard: &Shard| shard.raft.lacks_entries() && shard.raft.leader().is_none();
+        let is_stuck = |shard: &Shard| shard.raft.is_below_floor() && shard.raft.leader().is_none();
         let waiting = shards.iter().filter(|shard| shard.recovery.is_recovering() || is_stuck(shard));
         let count = waiting.clone().count();
         let silent: NodeSet = waiting.flat_map(|shard| shard.recovery.awaited().iter()).collect();

@@ -143,17 +143,6 @@ impl Shard {
     }
 }
 
-/// Puts the members in force that a repair has brought back.
-#[cold]
-pub(in crate::lane) fn adopt_repaired_members<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
-    for shard in shards {
-        if !cx.log.shard(shard.id).is_unlinked() && cx.log.shard(shard.id).members_index() > shard.raft.members_index()
-        {
-            shard.update_members(cx);
-        }
-    }
-}
-
 /// Returns whether the members may need another step from this node.
 pub(super) fn has_open_change<P: Platform>(raft: &Raft, cx: &Context<P>) -> bool {
     let members = raft.members();

@@ -62,7 +62,7 @@ impl Shard {
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
         report.note(Symptom::LogWorn, cx.log.writer().is_worn());
         report.note(Symptom::Suspended, self.recovery.is_recovering());
-        report.note(Symptom::LacksEntries, !self.recovery.is_recovering() && raft.lacks_entries());
+        report.note(Symptom::LacksEntries, !self.recovery.is_recovering() && raft.is_below_floor());
         report
             .note(Symptom::CheckpointDamaged, cx.streams.as_ref().is_some_and(|it| it.table.has_damaged_checkpoint()));
         cx.report_contenders(self.id, &mut report);

@@ -2,7 +2,6 @@
 
 use super::trio::{TIMEOUT, Trio};
 use super::*;
-use crate::raft::Role;
 use crate::types::NodeSet;
 use crate::wire::repair::RepairMessage;
 
@@ -21,7 +20,7 @@ fn trio_with_records() -> Trio {
     trio
 }
 
-fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk)) {
+pub(super) fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk)) {
     let old = trio.lanes[node].context.log.disk();
     let mut disk = MemDisk::with(old.image.clone(), 512, SEGMENT_BYTES);
     disk.journal.clone_from(&old.journal);
@@ -29,11 +28,21 @@ fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk))
     trio.restart(node, disk);
 }
 
-fn lose_first_record(disk: &mut MemDisk) {
+pub(super) fn lose_first_record(disk: &mut MemDisk) {
     disk.image.erase_sector_with(b"needle");
 }
 
-fn add_empty_journal(disk: &mut MemDisk) {
+/// Takes the log from the last record on, and leaves a mark that shows the loss.
+fn restart_without_end(trio: &mut Trio, node: usize) {
+    let old = &trio.lanes[node];
+    let closed = old.closing_mark();
+    let mut disk = MemDisk::with(old.context.log.disk().image.clone(), 512, SEGMENT_BYTES);
+    disk.image.erase_from(b"last");
+    trio.restart_after(node, disk, log::ClosingMark { sequence: closed.sequence + 1, ..closed });
+    assert!(is_in_doubt(trio, node));
+}
+
+pub(super) fn add_empty_journal(disk: &mut MemDisk) {
     disk.journal = vec![0; 64 << 10];
 }
 
@@ -80,7 +89,7 @@ fn node_in_doubt_elects_no_leader_before_every_peer_has_answered() {
 #[test]
 fn answer_does_not_outlast_the_start_of_another_peer() {
     let mut trio = trio_with_records();
-    restart_with(&mut trio, 2, lose_first_record);
+    restart_without_end(&mut trio, 2);
     trio.cuts = vec![(2, 1)];
     trio.run_for(2 * TIMEOUT);
     assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), NodeSet::from_iter([NodeId(2)]));
@@ -92,54 +101,26 @@ fn answer_does_not_outlast_the_start_of_another_peer() {
 }
 
 #[test]
-fn guessed_entry_that_is_not_known_to_be_committed_prevents_elections() {
-    let mut trio = trio_with_records();
+fn shard_whose_nodes_have_all_lost_a_committed_entry_serves() {
+    let mut trio = Trio::open(1, |_, _| log::ClosingMark::default());
+    for node in 0..3 {
+        restart_with(&mut trio, node, add_empty_journal);
+    }
+    let mut trio = trio.led_by_first();
+    commit_three_records(&mut trio);
+    // An idle log writes its commit index.
+    trio.run_for(10 * TIMEOUT);
+    let committed = trio.lanes[0].shards[0].raft.commit();
     for node in 0..3 {
         restart_with(&mut trio, node, lose_first_record);
     }
-    trio.run_until(10 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| !lane.is_suspended(SHARD)));
-    for lane in &mut trio.lanes {
-        lane.context.log.set_released(SHARD, Index(3));
-    }
-    trio.run_for(20 * TIMEOUT);
-    // The guesses of its peers tell a node nothing after its next start.
-    restart_with(&mut trio, 2, |_| {});
-    trio.run_for(20 * TIMEOUT);
-    for lane in &trio.lanes {
-        assert!(!lane.is_suspended(SHARD) && lane.shards[0].raft.lacks_entries());
-        assert_eq!((lane.shards[0].raft.role(), lane.shards[0].raft.before()), (Role::Follower, EntryId::default()));
-    }
-}
-
-#[test]
-fn shard_whose_nodes_have_all_lost_a_committed_entry_serves_and_begins_its_journals() {
-    let mut trio = trio_with_records();
-    // An idle log writes its commit index.
-    trio.run_for(10 * TIMEOUT);
-    for node in 0..3 {
-        restart_with(&mut trio, node, |disk| {
-            lose_first_record(disk);
-            add_empty_journal(disk);
-        });
-    }
-    trio.isolate(2);
-    trio.run_for(20 * TIMEOUT);
-    assert!(!has_leader(&trio, 0..3), "the silent node may know other members");
-    trio.cuts.clear();
-    trio.run_until(40 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| lane.context.log.is_journaled(SHARD)));
-    assert!(has_leader(&trio, 0..3) && trio.lanes.iter().all(|lane| lane.shards[0].raft.commit() > Index(4)));
-
-    trio.run_for(10 * TIMEOUT);
-    trio.isolate(2);
-    restart_with(&mut trio, 0, |_| {});
-    assert!(trio.lanes[0].context.log.is_journaled(SHARD));
-    trio.run_until(40 * TIMEOUT, |trio| has_leader(trio, 0..2) && !trio.lanes[0].is_suspended(SHARD));
+    trio.run_until(40 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| lane.shards[0].raft.commit() > committed));
 }
 
 #[test]
 fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
     let mut trio = trio_with_records();
-    restart_with(&mut trio, 2, lose_first_record);
+    restart_without_end(&mut trio, 2);
     let (voter, outsider) = (NodeId(2), NodeId(4));
     trio.cuts = vec![(2, 1), (2, 3)];
     trio.lanes[2].add_peer(outsider);
@@ -167,46 +148,4 @@ fn sketch_that_is_damaged_on_its_way_is_refused() {
         damaged[at] ^= 1;
         assert!(RepairMessage::decode(&damaged).is_err(), "byte {at}");
     }
-}
-
-/// All nodes lose the entry with the members, until one disk returns it. `lasting_damage` stays on every disk.
-fn assert_repaired_members_come_into_force(lasting_damage: fn(&mut MemDisk)) {
-    let mut trio = Trio::new(1);
-    let voters = NodeSet::from_iter([NodeId(1), NodeId(2)]);
-    let learners = NodeSet::from_iter([NodeId(3)]);
-    trio.run_for(TIMEOUT);
-    trio.request(&Request::SetMembers { request: 1, shard: SHARD, voters, learners }, &[]);
-    trio.run_until(10 * TIMEOUT, |trio| trio.lanes[0].settled_members(SHARD).is_some_and(|it| it.voters == voters));
-    commit_three_records(&mut trio);
-    let members = *trio.lanes[0].shards[0].raft.members();
-    let index = trio.lanes[0].shards[0].raft.members_index();
-    for lane in &mut trio.lanes {
-        lasting_damage(lane.context.log.disk_mut());
-    }
-    let whole = trio.lanes[2].context.log.disk().image.clone();
-    for node in 0..3 {
-        restart_with(&mut trio, node, |disk| disk.image.erase_sector_with(bytemuck::bytes_of(&members)));
-    }
-    trio.run_until(10 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| !lane.is_suspended(SHARD)));
-    assert!(trio.lanes[0].shards[0].raft.members_index() < index);
-
-    // The learner's disk returns the sector again. Only peers with this feature get requests for copies.
-    restart_with(&mut trio, 2, |disk| disk.image = whole);
-    trio.run_until(100 * TIMEOUT, |trio| !trio.lanes[0].context.log.entries().is_unreadable(SHARD, index));
-    if trio.lanes[0].context.log.is_damaged() {
-        trio.run_for(TIMEOUT);
-    }
-    trio.turn();
-    let raft = &trio.lanes[0].shards[0].raft;
-    assert_eq!((raft.members_index(), *raft.members()), (index, members));
-}
-
-#[test]
-fn members_in_a_repaired_entry_come_into_force() {
-    assert_repaired_members_come_into_force(|_| {});
-}
-
-#[test]
-fn repaired_members_come_into_force_while_another_entry_stays_lost() {
-    assert_repaired_members_come_into_force(|disk| disk.image.erase_sector_with(b"later"));
 }

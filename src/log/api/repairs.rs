@@ -12,7 +12,6 @@ use crate::log::repair::decay::FoundDamage;
 use crate::log::repair::in_place::{OVERDUE_TICKS, describe_damage};
 use crate::log::shards::chain::{ChainMeans, TermChain};
 use crate::log::shards::sketch::{LogSketch, LostRun};
-use crate::log::space::retention::RetentionEvent;
 use crate::log::write::head::{COPY_BYTES, Priority};
 use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId};
 
@@ -120,24 +119,19 @@ impl<D: Disk> Log<D> {
             if held.is_empty() || held.start <= log.committed.0 {
                 continue;
             }
-            let previous = Index(held.start - 1);
-            let previous_term = if previous > log.before.index { log.term_of(previous).0 } else { log.before.term.0 };
-            sketch.lost.push(LostRun { previous_term, term: read.term, first: held.start, last: held.end - 1 });
+            sketch.lost.push(LostRun::new(read.term, held));
         }
         sketch
     }
 
-    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice. The base is
-    /// never guessed: it holds members and a state that nothing could replace.
+    /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
     pub(crate) fn find_chain(&self, shard: ShardId, peers: &[&LogSketch], means: ChainMeans) -> Option<TermChain> {
         let position = self.shards.position_of(shard);
-        let has_base =
-            |chain: &TermChain| chain.base_of.is_some() || chain.before == self.shards.logs[position].newest_base;
-        let find = |sketches: &[&LogSketch]| self.shards.find_chain(position, sketches, means).filter(has_base);
         // The journal comes last, because only peers know whether the lost entries have a copy, and what they held.
-        find(peers).or_else(|| {
+        self.shards.find_chain(position, peers, means).or_else(|| {
             let journal = self.writer.journal().sketch(position).filter(|_| means == ChainMeans::Loose)?;
-            find(&[peers, &[&journal]].concat())
+            let chain = self.shards.find_chain(position, &[peers, &[&journal]].concat(), means)?;
+            Some(TermChain { needs_journal: true, ..chain })
         })
     }
 
@@ -146,10 +140,8 @@ impl<D: Disk> Log<D> {
     pub(crate) fn link(&mut self, shard: ShardId, chain: &TermChain, peers: &[&LogSketch]) -> RecoveredShard {
         let position = self.shards.position_of(shard);
         let has_new_base = chain.before != self.shards.logs[position].newest_base;
-        let own = self.shards.logs[position].sketch();
         let journal = self.writer.journal().sketch(position).unwrap_or_default();
         let peers = &[peers, &[&journal]].concat();
-        self.shards.logs[position].guesses = chain.guesses(&[peers.as_slice(), &[&own]].concat());
         self.shards.link(position, ClusterId(self.writer.head().identity.cluster), chain, peers);
         self.repairer.doubts_mut().note_linked(&self.shards);
         // The hole may have held the first entries of a writer, and all batches that say so.
@@ -162,27 +154,6 @@ impl<D: Disk> Log<D> {
         self.keeper.update_state_room(&mut self.shards.logs[position], self.writer.head());
         self.keeper.count_soon();
         self.repairer.doubts().recovered_shard(&self.shards.logs[position])
-    }
-
-    /// Keeps the shard's guessed entries as long as they may name the members in force. Returns the last guessed entry,
-    /// or 0 once no guess is open.
-    pub(crate) fn review_guesses(&mut self, shard: ShardId) -> Index {
-        let position = self.shards.position_of(shard);
-        let log = &self.shards.logs[position];
-        let first = log.first_open_guess();
-        let last = first.and(log.guessed().last().map(|indexes| Index(indexes.end - 1)));
-        self.update_retention(position, RetentionEvent::Guessed(first));
-        self.keeper.count_soon();
-        if !self.is_journaled(shard) {
-            self.writer.journal_mut().cover(position, &self.shards.logs[position]);
-        }
-        last.unwrap_or_default()
-    }
-
-    /// Takes the shard's guessed entries after this index for entries that name no members.
-    pub(crate) fn settle_guesses(&mut self, shard: ShardId, after: Index) {
-        let position = self.shards.position_of(shard);
-        self.shards.logs[position].guesses.retain(|run| run.first <= after.0);
     }
 
     /// Ends the doubt of a shard that has everything again which it may have lost. The caller must have checked

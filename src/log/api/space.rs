@@ -65,7 +65,7 @@ impl<D: Disk> Log<D> {
     }
 
     #[inline]
-    pub(in crate::log) fn update_retention(&mut self, position: usize, event: RetentionEvent) {
+    fn update_retention(&mut self, position: usize, event: RetentionEvent) {
         if self.keeper.update_retention(&mut self.shards.logs[position], self.writer.head(), event) {
             self.writer.keep_from(self.writer.head().first as u32);
         }

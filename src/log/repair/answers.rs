@@ -9,7 +9,7 @@ use alloc::collections::BTreeMap;
 
 use crate::log::shards::chain::ChainMeans;
 use crate::log::shards::sketch::LogSketch;
-use crate::types::{EntryId, Index, Members, NodeId, NodeSet, Term};
+use crate::types::{EntryId, Members, NodeId, NodeSet, Term};
 
 /// The node that asks its peers.
 #[derive(Clone, Debug)]
@@ -46,8 +46,6 @@ pub(crate) struct RoundEnd {
     last_acknowledged: EntryId,
     /// The highest term in which the node may have voted.
     pub(crate) term: Term,
-    /// The highest index at which a peer's log names members.
-    pub(crate) members_index: Index,
     /// Whether the node may have been the only voter. That includes the only outgoing voter: it can have sent the joint
     /// step, lost that step in a crash, and led alone again.
     pub(crate) was_alone: bool,
@@ -58,12 +56,6 @@ impl RoundEnd {
     /// other node has ever had.
     pub(crate) fn floor(&self) -> Option<EntryId> {
         (!self.was_alone).then_some(self.last_acknowledged)
-    }
-
-    /// Returns whether a node with this sketch may take its guessed entries for entries without members. No node then
-    /// knows later members, and this node has all entries that forgotten members may have committed.
-    pub(crate) fn clears_guesses(&self, own: &LogSketch) -> bool {
-        self.last <= own.last && self.members_index.0 <= own.in_force.index
     }
 }
 
@@ -122,17 +114,12 @@ impl SurveyAnswers {
         missing
     }
 
-    /// Returns whether no further sketch can come, so that an unlinked shard may guess.
-    fn may_guess(&self, surveyor: &Surveyor) -> bool {
-        self.missing(surveyor, |_, _| true).is_empty()
-    }
-
     /// Returns the means with which an unlinked shard may find its terms. `has_waited` says whether the peers that run
     /// have had the time to answer.
     pub(crate) fn means(&self, surveyor: &Surveyor, has_waited: bool) -> ChainMeans {
-        match self.may_guess(surveyor) {
-            true if surveyor.has_journal => ChainMeans::Loose,
-            true => ChainMeans::All,
+        let has_all_answers = self.missing(surveyor, |_, _| true).is_empty();
+        match has_all_answers {
+            true => ChainMeans::Loose,
             false if !has_waited => ChainMeans::Entries,
             false if surveyor.has_journal && self.end_of_leader(surveyor).is_some() => ChainMeans::Loose,
             false => ChainMeans::Bases,
@@ -163,7 +150,6 @@ impl SurveyAnswers {
             last: peers.clone().map(|sketch| sketch.last).max().unwrap_or_default(),
             last_acknowledged: peers.clone().map(|it| it.last_up_to(surveyor.floor.term)).max().unwrap_or_default(),
             term: self.term_max(surveyor),
-            members_index: peers.map(|sketch| Index(sketch.in_force.index)).max().unwrap_or_default(),
             was_alone: [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node])),
         })
     }
@@ -191,6 +177,7 @@ mod tests {
     use super::*;
     use crate::log::DoubtfulStarts;
     use crate::log::shards::sketch::CONTINUES;
+    use crate::types::Index;
 
     fn id(term: u64, index: u64) -> EntryId {
         EntryId { term: Term(term), index: Index(index) }
@@ -203,17 +190,17 @@ mod tests {
 
     #[test]
     fn floor_leaves_out_later_terms_if_the_peer_knows_where_they_begin() {
-        let floor = |floor_term, guessed| {
+        let floor = |floor_term, from| {
             let mut peer = LogSketch { last: id(3, 6), is_linked: true, ..LogSketch::default() };
             peer.push(1, 1..4, Index(1), 0);
             peer.push(3, 4..7, Index(1), CONTINUES);
-            peer.leave_out(&[guessed]);
+            peer.keep_from(Index(from));
             let mut answers = SurveyAnswers::default();
             answers.add(NodeId(2), 0, peer);
             answers.finish_round(&surveyor(LogSketch::default(), floor_term))?.floor()
         };
-        assert_eq!([1, 2, 3].map(|term| floor(term, 5..6)), [id(1, 3), id(1, 3), id(3, 6)].map(Some));
-        assert_eq!([3..4, 4..5].map(|guessed| floor(1, guessed)), [Some(id(3, 6)); 2]);
+        assert_eq!([1, 2, 3].map(|term| floor(term, 1)), [id(1, 3), id(1, 3), id(3, 6)].map(Some));
+        assert_eq!(floor(1, 4), Some(id(3, 6)));
     }
 
     #[test]
@@ -221,8 +208,6 @@ mod tests {
         let mut peer = LogSketch { last: id(2, 3), is_linked: true, ..LogSketch::default() };
         peer.push(2, 1..4, Index::ZERO, 0);
         assert_eq!([0, 1, 2].map(|term| peer.last_up_to(Term(term))), [id(0, 0), id(0, 0), id(2, 3)]);
-        peer.leave_out(core::slice::from_ref(&(1..2)));
-        assert_eq!([0, 1].map(|term| peer.last_up_to(Term(term))), [id(0, 0), id(2, 3)]);
     }
 
     #[test]

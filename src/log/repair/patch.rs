@@ -12,8 +12,7 @@ use core::ops::Range;
 use crate::io::Disk;
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::events::{LogEvent, RepairNote};
-use crate::log::format::members::NamedMembers;
-use crate::log::format::record::{self, RecordHeader, RecordKind, RecordRef};
+use crate::log::format::record::{self, RecordHeader, RecordRef};
 use crate::log::read::damaged::{DamagedRead, DamagedReads};
 use crate::log::repair::in_place::{BatchRepairs, OVERDUE_TICKS};
 use crate::log::shards::disk_extent::DiskExtent;
@@ -235,10 +234,7 @@ impl PatchProgress {
         if count > 0 && writer.find_placement(staged.len_bytes(), Priority::Rewrite).is_ok() {
             self.written = writer.append_copies(disk, shards, &staged);
             self.written_in = writer.head().sequence + 1;
-            for copy in received.drain(..count).filter(|copy| copy.header.kind() == Some(RecordKind::Members)) {
-                let members = bytemuck::pod_read_unaligned(&copy.bytes[RECORD_HEADER_BYTES..]);
-                shards.logs[copy.shard].members.insert(NamedMembers { index: copy.header.index, members });
-            }
+            received.drain(..count);
         }
         self.received = received;
     }

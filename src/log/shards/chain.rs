@@ -6,9 +6,8 @@
 //! - any sketch has that index with the same term, because one leader has then appended both, or
 //! - that index is committed, and a sketch has a committed entry there.
 //!
-//! Only a shard without a journal guesses, and only when no further sketch can come. The search then goes on with the
-//! highest entry that is left. It fails if two logs have different entries right before a whole no-op that names none,
-//! because either may be the committed one. Only releases up to 89933f13 write such no-ops.
+//! Only a search without peers guesses, as in a [salvage](super::branches). It then goes on with the highest entry that
+//! is left.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -26,7 +25,7 @@ pub(crate) enum ChainMeans {
     Bases,
     /// Also loose entries. A shard with a journal needs no more.
     Loose,
-    /// Also guesses.
+    /// Also guesses. A shard with peers never uses them.
     All,
 }
 
@@ -39,6 +38,8 @@ pub(crate) struct TermChain {
     pub(crate) base_of: Option<usize>,
     /// Ascending.
     pub(in crate::log) runs: Vec<TermRun>,
+    /// Whether only the journal has some of the entries.
+    pub(crate) needs_journal: bool,
     /// Whether no sketch has some of the entries.
     pub(in crate::log) is_guessed: bool,
     /// Entries of the sketches that a hole may have replaced, because the search has guessed there.
@@ -85,6 +86,7 @@ impl ChainSearch<'_> {
             before: self.before,
             base_of: None,
             runs: Vec::new(),
+            needs_journal: false,
             is_guessed: false,
             uncertain: Vec::new(),
         };
@@ -104,9 +106,7 @@ impl ChainSearch<'_> {
                 _ if first.index.previous() == chain.before.index => break,
                 Some(previous) => previous,
                 None if self.take_base(first.index, &mut chain) => break,
-                None if self.means == ChainMeans::All && (known.is_none() || !self.is_ambiguous(first)) => {
-                    self.guess_before(first, tree.root_of(first), &mut chain)
-                }
+                None if self.means == ChainMeans::All => self.guess_before(first, tree.root_of(first), &mut chain),
                 None => return None,
             };
         }
@@ -147,16 +147,6 @@ impl ChainSearch<'_> {
         }
         (chain.before, chain.base_of) = (before, Some(number));
         true
-    }
-
-    /// Returns whether different entries can come right before this one. A leader that lacks it replaces it anyway, and
-    /// a log without peers has no better choice than to guess.
-    fn is_ambiguous(&self, id: EntryId) -> bool {
-        let previous = id.index.previous().0;
-        let rivals = || self.runs().filter(|run| run.term <= id.term.0 && run.indexes().contains(&previous));
-        let differ = rivals().any(|run| rivals().any(|other| other.term != run.term));
-        let may_guess = self.sketches.len() == 1 || self.sketches.iter().any(|sketch| sketch.is_leader);
-        differ && !may_guess && !rivals().any(|run| run.has(COMMITTED))
     }
 
     /// Returns whether this entry follows an entry in whose place another one has committed.
@@ -265,11 +255,10 @@ mod tests {
     }
 
     #[test]
-    fn rival_entries_before_a_new_term_need_its_noop_to_name_one() {
+    fn entry_before_a_new_term_needs_its_noop_to_name_it() {
         let own = sketch(&[(1, 1, 1, 0), (4, 3, 3, 0)]);
         let [lower, higher] = [2, 3].map(|term| sketch(&[(1, 1, 1, 0), (term, 2, 2, CONTINUES)]));
-        assert_eq!(terms(&chain(&[&own, &lower], ChainMeans::All, id(4, 3)).unwrap()), [1, 2, 4]);
-        assert_eq!(chain(&[&own, &lower, &higher], ChainMeans::All, id(4, 3)), None);
+        assert_eq!(chain(&[&own, &lower], ChainMeans::Loose, id(4, 3)), None);
         let named = sketch(&[(2, 2, 2, NAMED), (4, 3, 3, NAMED | CONTINUES), (1, 1, 1, 0), (4, 3, 3, 0)]);
         assert_eq!(chain(&[&named, &higher], ChainMeans::Bases, id(4, 3)), None, "a name is no copy");
         assert_eq!(terms(&chain(&[&named, &lower, &higher], ChainMeans::Entries, id(4, 3)).unwrap()), [1, 2, 4]);

@@ -241,7 +241,6 @@ impl ShardLog {
             let flags = if sketch.runs.is_empty() { 0 } else { CONTINUES };
             sketch.push(first.term.0, first.index.0..end.0, self.committed, flags);
         }
-        sketch.leave_out(&self.guessed());
         for named in self.members.between(self.before.index.next(), self.last.index) {
             sketch.members.push(TermMembers { term: self.term_of(Index(named.index)).0, named: *named });
         }

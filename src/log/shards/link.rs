@@ -51,7 +51,7 @@ impl Shards {
     /// Returns the terms of an unlinked shard, if the sketches of these peers and the means suffice.
     ///
     /// A shard in doubt may have its last entries only as loose entries or patches, and they may be their last copies.
-    /// The chain then ends with the highest of them that needs no guess. That takes all answers.
+    /// The chain then ends with the highest of them to which the sketches lead. That takes all answers.
     pub(in crate::log) fn find_chain(
         &self,
         position: usize,
@@ -73,15 +73,9 @@ impl Shards {
         later.retain(|id| id.term.0 <= term_max && peers.iter().all(|peer| !peer.is_leader || holds(peer, *id)));
         later.sort_unstable();
         let committed = firm.id_at(search.committed.min(firm.last().index));
-        let is_sound = |chain: &TermChain| {
-            let keeps_committed = committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
-            // Without peers nothing is gained by leaving entries out.
-            let may_guess = (firm.is_guessed || peers.is_empty()) && chain.before == firm.before;
-            // No guess may replace whole entries. A guess that both chains share replaces nothing.
-            let shares_guesses = chain.guesses(&sketches).iter().all(|run| firm.contains(run.id_at(run.last)));
-            keeps_committed && (!chain.is_guessed || may_guess && (shares_guesses || chain.contains(firm.last())))
-        };
-        later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(is_sound).or(Some(firm))
+        let keeps_committed =
+            |chain: &TermChain| committed.is_none_or(|id| id.index <= chain.before.index || chain.contains(id));
+        later.into_iter().rev().filter_map(|id| search.ending_with(id)).find(keeps_committed).or(Some(firm))
     }
 
     /// Builds the log of an unlinked shard. `peers` are those with which the chain was found; a base that it takes from
@@ -262,7 +256,7 @@ mod tests {
 
     /// A hole has taken entries 1 and 2. Another hole has replaced entry 4, and has left some replacements whole.
     #[test]
-    fn loose_entries_replace_the_last_entry_unless_that_needs_a_guess() {
+    fn loose_entries_replace_the_last_entry_if_the_sketches_lead_to_them() {
         let id = |term, index| EntryId { term: Term(term), index: Index(index) };
         let place = |offset| LogPosition { segment: 0, offset };
         for (first_loose, last) in [(4, id(2, 5)), (5, id(1, 4))] {
@@ -282,7 +276,10 @@ mod tests {
             log.note_predecessor(&header, LOOSE);
             log.unlink();
 
-            let chain = shards.find_chain(0, &[], ChainMeans::All);
+            let mut peer = LogSketch::default();
+            peer.push(1, 1..4, Index(3), 0);
+            peer.push(2, 4..4 + u64::from(first_loose == 4), Index(3), CONTINUES);
+            let chain = shards.find_chain(0, &[&peer], ChainMeans::Loose);
             assert_eq!(chain.map(|chain| chain.last()), Some(last), "loose from entry {first_loose} on");
         }
     }

@@ -28,7 +28,7 @@ mod tests {
             sketch.last = id(term_of(index), index);
         }
         for &first in lost {
-            sketch.lost.push(LostRun { previous_term: term_of(first - 1), term: term_of(first), first, last: first });
+            sketch.lost.push(LostRun::new(term_of(first), first..first + 1));
         }
         LogSketch::decode(&sketch.encode()).expect("the sketch is valid")
     }
@@ -47,7 +47,7 @@ mod tests {
     fn sketch_with_lost_entries_outside_its_log_is_refused() {
         for first in [0, 3] {
             let mut sketch = sketch(&[1, 1], &[]);
-            sketch.lost.push(LostRun { previous_term: 1, term: 1, first, last: first });
+            sketch.lost.push(LostRun::new(1, first..first + 1));
             assert_eq!(LogSketch::decode(&sketch.encode()), None);
         }
     }

@@ -6,7 +6,6 @@ pub(super) mod chain;
 mod copies;
 pub(super) mod disk_extent;
 mod fragments;
-mod guesses;
 mod link;
 pub(super) mod lost_runs;
 pub(super) mod memory_extent;
@@ -75,8 +74,6 @@ pub(crate) struct ShardLog {
     hole_end: LogPosition,
     /// Whether a hole may have taken the shard's last entries or its last vote.
     pub(in crate::log) is_in_doubt: bool,
-    /// The entries that were [guessed](guesses) when the shard was linked.
-    pub(in crate::log) guesses: Vec<sketch::TermRun>,
     /// The last entry when entries were last truncated. The disk keeps those until other entries replace them.
     pub(in crate::log) truncated_after: Option<EntryId>,
     /// The last segment that has lost entries of the ordered part, because they were dropped or rewritten.
@@ -113,7 +110,6 @@ impl ShardLog {
             fragments: None,
             hole_end: LogPosition::default(),
             is_in_doubt: false,
-            guesses: Vec::new(),
             truncated_after: None,
             shed_segment: None,
             need: ShardNeed::default(),

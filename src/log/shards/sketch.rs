@@ -84,16 +84,20 @@ pub(in crate::log) struct TermMembers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(in crate::log) struct LostRun {
-    /// The term of the entry before them. Only nodes of release 0.1.2 use it.
-    pub(in crate::log) previous_term: u64,
+    /// Sent as 0, and ignored.
+    reserved: u64,
     pub(in crate::log) term: u64,
     pub(in crate::log) first: u64,
     pub(in crate::log) last: u64,
 }
 
 impl LostRun {
+    pub(in crate::log) fn new(term: u64, indexes: Range<u64>) -> LostRun {
+        LostRun { reserved: 0, term, first: indexes.start, last: indexes.end - 1 }
+    }
+
     pub(super) fn is_within(&self, last: EntryId) -> bool {
-        [self.previous_term, self.term, last.term.0].is_sorted() && [1, self.first, self.last, last.index.0].is_sorted()
+        self.term <= last.term.0 && [1, self.first, self.last, last.index.0].is_sorted()
     }
 }
 
@@ -123,7 +127,7 @@ pub(crate) struct LogSketch {
     pub(crate) is_leader: bool,
     /// Whether the node may have lost a later term.
     pub(crate) is_suspended: bool,
-    /// Whether the node may have lost its last entries. Nodes of release 0.1.2 neither set nor read this flag.
+    /// Whether the node may have lost its last entries.
     pub(in crate::log) is_in_doubt: bool,
     /// Whether any shard of its log may have a writer.
     pub(in crate::log) has_writers: bool,

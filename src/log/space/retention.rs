@@ -32,8 +32,6 @@ pub(in crate::log) struct ShardRetention {
     saved: Index,
     pub(in crate::log) charter: Charter,
     rule: KeepRule,
-    /// The first entry that may name members which the node does not know. It stays, and so do all later entries.
-    open_guess: Option<Index>,
     droppable: Index,
 }
 
@@ -48,8 +46,6 @@ pub(in crate::log) enum RetentionEvent {
     Saved(Index),
     /// This rule holds for all entries that the log still has.
     Rule(KeepRule),
-    /// This is now the first [guessed](crate::log::shards::guesses) entry that may name the members in force.
-    Guessed(Option<Index>),
 }
 
 impl ShardRetention {
@@ -75,7 +71,6 @@ impl ShardRetention {
                 self.droppable = self.droppable.max(through);
             }
             RetentionEvent::Rule(rule) => self.set_rule(rule),
-            RetentionEvent::Guessed(first) => self.open_guess = first,
         }
         let is_disposable = self.drops_oldest(before);
         let has_no_data = self.last_data.max(self.expected_data) <= self.droppable.max(before);
@@ -105,7 +100,7 @@ impl ShardRetention {
 
     /// Returns the last entry that the node may drop.
     pub(in crate::log) fn droppable(&self) -> Index {
-        self.open_guess.map_or(self.droppable, |guess| self.droppable.min(guess.previous()))
+        self.droppable
     }
 
     /// Returns the last committed entry that the lane has finished with.

@@ -92,7 +92,22 @@ fn assert_knows_history((mut log, _): Opened) {
     assert_eq!(shard.terms, [id(1, 1), id(2, 2), id(3, 3), id(5, 4)]);
     assert_eq!(shard.members.map(|named| (named.index, named.members)), Some((3, voters(5))));
     assert_eq!(*shard.vote.get(), vote(5, options().node.0), "the node votes for no other node in this term");
-    assert_eq!(log.review_guesses(SHARD), Index::ZERO);
+    assert!(chain.needs_journal);
+}
+
+fn start_with(image: Image, journal: &[u8]) -> Result<Opened, OpenError> {
+    let start = LogStart { has_peers: true, journal: Some([journal; 2]), ..LogStart::default() };
+    Log::open_as(MemDisk::with(image, 512, SEGMENT_BYTES), BufferPool::new(12), options(), start)
+}
+
+#[test]
+fn log_with_a_hole_opens_only_with_its_journal() {
+    let (image, journal) = history_with_a_hole();
+    let Err(OpenError::Corrupt { what, .. }) = start_with(image.clone(), &[]) else { panic!("the log has opened") };
+    for part in ["shard 1", "plimsoll members replace", "plimsoll backup"] {
+        assert!(what.contains(part), "{what}");
+    }
+    assert!(start_with(image, &journal).unwrap().0.shard(SHARD).is_unlinked());
 }
 
 #[test]

@@ -49,7 +49,8 @@ fn log_that_has_lost_its_end_overwrites_no_whole_entry_of_its_last_batch() {
     image.0.get_mut(&0).unwrap()[lost_from..].fill(0);
 
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let mut log = Log::open_as(disk, pool.clone(), options(), true, closed).unwrap().0;
+    let mut log =
+        Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, closed, journal: None }).unwrap().0;
     assert!(log.shard(SHARD).is_in_doubt());
     for term in 4..20 {
         log.append_vote(SHARD, vote(term, 2));
@@ -130,7 +131,14 @@ fn vote_does_not_count_for_the_later_term_of_a_peers_base() {
 
     let before = id(5, 20);
     let peer = LogSketch { base: record::encode_base(options().cluster, SHARD, before, &[]), ..LogSketch::default() };
-    let chain = TermChain { before, base_of: Some(0), runs: Vec::new(), is_guessed: false, uncertain: Vec::new() };
+    let chain = TermChain {
+        before,
+        base_of: Some(0),
+        runs: Vec::new(),
+        needs_journal: false,
+        is_guessed: false,
+        uncertain: Vec::new(),
+    };
     let linked = log.link(SHARD, &chain, &[&peer]);
     assert_eq!(*linked.vote.get(), Vote { term: Term(5), candidate: None });
 }

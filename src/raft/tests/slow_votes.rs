@@ -32,7 +32,9 @@ fn elect(cluster: &mut Cluster, writes: &[u32], timeouts: u32) -> Option<Term> {
             }
         }
         let mut rafts = cluster.nodes.values().filter_map(|node| node.raft.as_ref());
-        if let Some(leader) = rafts.find(|raft| raft.role() == Role::Leader && raft.has_established_leader()) {
+        if let Some(leader) =
+            rafts.find(|raft| raft.role() == Role::Leader && raft.term_at(raft.commit()) == Some(raft.term()))
+        {
             return Some(leader.term());
         }
     }

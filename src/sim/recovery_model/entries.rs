@@ -8,17 +8,6 @@ use crate::types::{EntryId, Index, Term};
 /// Maximum number of entries in a log.
 pub(super) const ENTRIES_MAX: u8 = 14;
 
-/// A node's knowledge of an entry in its log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) enum EntryKnowledge {
-    #[default]
-    Readable,
-    /// A hole has taken the entry. Once the log is linked, a sketch has told its term and its members.
-    Lost,
-    /// No sketch has had the entry.
-    Guessed,
-}
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ModelEntry {
     pub(super) term: u32,
@@ -28,16 +17,13 @@ pub(super) struct ModelEntry {
     pub(super) members: u8,
     /// The same position in the node's journal, which a hole does not take.
     pub(super) journaled_members: u8,
-    pub(super) knowledge: EntryKnowledge,
+    /// Whether a hole has taken the entry. Once the log is linked, the node knows its term and its members again.
+    pub(super) is_lost: bool,
 }
 
 impl ModelEntry {
     pub(super) fn is_readable(&self) -> bool {
-        self.knowledge == EntryKnowledge::Readable
-    }
-
-    pub(super) fn is_guessed(&self) -> bool {
-        self.knowledge == EntryKnowledge::Guessed
+        !self.is_lost
     }
 }
 
@@ -90,8 +76,7 @@ impl EntryList {
     /// Appends a new entry of a leader.
     pub(super) fn append(&mut self, term: u32, members: u8) {
         let previous_term = self.term_at(self.len);
-        let knowledge = EntryKnowledge::Readable;
-        self.push(ModelEntry { term, previous_term, members, journaled_members: members, knowledge });
+        self.push(ModelEntry { term, previous_term, members, journaled_members: members, is_lost: false });
     }
 
     pub(super) fn truncate_after(&mut self, index: u8) {
@@ -102,7 +87,7 @@ impl EntryList {
     /// Makes an entry unreadable, and forgets what the node's log has said of it.
     pub(super) fn destroy(&mut self, index: u8) {
         let entry = self.at_mut(index);
-        *entry = ModelEntry { previous_term: 0, members: 0, knowledge: EntryKnowledge::Lost, ..*entry };
+        *entry = ModelEntry { previous_term: 0, members: 0, is_lost: true, ..*entry };
     }
 
     pub(super) fn is_whole(&self) -> bool {

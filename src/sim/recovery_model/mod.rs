@@ -26,18 +26,17 @@ mod tests;
 use self::setting::ModelSetting;
 
 /// The settings of which the usual check visits every state.
-const SMALL_SETTINGS: [&str; 11] = [
+const SMALL_SETTINGS: [&str; 10] = [
     "123 elections=1 records=1 marks=1 losses=1",
     "123 elections=2 marks=1 losses=1",
     "123 elections=1 marks=2 losses=2",
-    "123 elections=1 records=1 holes=2 gaps",
-    "123 records=2 marks=1 losses=1 holes=1 gaps",
+    "123 records=2 marks=1 losses=1 holes=1 gaps journals=12",
     "123,12 done=1 elections=1 marks=1 losses=1",
-    "12,1 elections=2 marks=1 losses=1 holes=1 gaps",
+    "12,1 elections=2 marks=1 losses=1 holes=1 gaps journals=1",
     "1,12 elections=2 crashes=1 marks=1 losses=1 late-flush",
-    "1,12 elections=1 records=1 holes=2 commits gaps",
+    "1,12 elections=1 records=1 holes=2 commits gaps journals=12",
     "123 elections=1 marks=2 losses=2 journals=123",
-    "123 elections=1 records=1 holes=2 gaps exact journals=123",
+    "123 elections=1 records=1 holes=2 gaps journals=123",
 ];
 
 /// The plans of the random courses. Each plan runs with and without a learner.
@@ -50,8 +49,8 @@ const BUDGETS: [&str; 3] = [
     "elections=3 records=3 crashes=1 holes=3",
 ];
 
-/// The nodes with a journal in the random courses: none, some, and all. With all, two limits fall.
-const JOURNALS: [&str; 3] = ["", " journals=135", " journals=123456 exact lost-skips"];
+/// The nodes with a journal in the random courses: some, none, and all. With all, an assumption falls.
+const JOURNALS: [&str; 3] = [" journals=135", "", " journals=123456 lost-skips"];
 
 /// The searches to run.
 #[derive(Clone, Debug, Default)]
@@ -77,8 +76,8 @@ pub struct ModelCounts {
     pub steps: u64,
     /// Steps at which an answer has ended the doubt of a node.
     pub doubts: u64,
-    /// Steps at which a node has guessed entries.
-    pub guesses: u64,
+    /// Steps at which an answer has linked the log of a node.
+    pub links: u64,
     /// Steps at which a first committed entry has lost its last copy.
     pub gaps: u64,
     /// Commits after a loss or a hole.
@@ -193,7 +192,7 @@ fn variants(plan: &str) -> Result<Vec<ModelSetting>, ModelError> {
 fn require_activity(title: &str, setting: &ModelSetting, counts: ModelCounts) -> Result<ModelCounts, ModelError> {
     let events = [
         ("doubt", setting.budget.losses > 0 && counts.doubts == 0),
-        ("guess", setting.budget.holes > 0 && setting.journals.is_empty() && counts.guesses == 0),
+        ("link", setting.budget.holes > 0 && counts.links == 0),
         ("commit after a loss", counts.commits == 0),
     ];
     match events.into_iter().find(|(_, is_missing)| *is_missing) {

@@ -51,8 +51,6 @@ pub(super) struct RecoveringNode {
     pub(super) is_unlinked: bool,
     pub(super) is_suspended: bool,
     pub(super) floor: EntryId,
-    /// The last entry with members, once a round has cleared the guesses after it.
-    pub(super) cleared_after: Option<u8>,
     pub(super) survey: Option<Rc<ModelSurvey>>,
 }
 
@@ -101,22 +99,6 @@ impl RecoveringNode {
         raft
     }
 
-    /// Returns the last guessed entry, or 0 if there is none or a round has cleared the guesses.
-    pub(super) fn last_guess(&self) -> Index {
-        let log = &self.disk.log;
-        let last = log.indexes().rfind(|index| log.at(*index).is_guessed() && self.cleared_after.is_none());
-        Index(last.unwrap_or(0).into())
-    }
-
-    pub(super) fn has_committed_guess(&self, setting: &ModelSetting) -> bool {
-        if self.last_guess() == Index::ZERO {
-            return false;
-        }
-        let mut raft = self.raft(setting);
-        raft.set_last_guess(self.last_guess());
-        raft.has_committed_guess()
-    }
-
     /// Returns the floor with which a node in doubt follows if it has a journal.
     pub(super) fn floor_from_term(&self, setting: &ModelSetting) -> EntryId {
         let mut raft = self.raft(setting);
@@ -132,9 +114,6 @@ impl RecoveringNode {
         if setting.has(RecoveryRule::FloorInCampaigns) {
             raft.suspend();
             raft.lower_floor(self.floor);
-        }
-        if setting.has(RecoveryRule::GuessInCampaigns) {
-            raft.set_last_guess(self.last_guess());
         }
         raft.step(MUCH_LATER, Input::Tick, &mut Effects::default());
         raft.role() != Role::Follower
@@ -258,7 +237,6 @@ impl RecoveringNode {
         self.is_unlinked = !self.disk.log.is_whole();
         self.is_suspended = self.is_unlinked || self.is_in_doubt;
         self.floor = if self.is_suspended { UNKNOWN_FLOOR } else { EntryId::default() };
-        self.cleared_after = None;
         self.survey = self.is_suspended.then(Rc::default);
         self.advance(setting);
     }

@@ -24,8 +24,6 @@ struct PromisedEntry {
     committed_in: u32,
     /// Whether that leader was the only voter.
     is_lone: bool,
-    /// Whether this entry or a later one is a *gap*: it has lost its last copy, and is not the last committed entry.
-    is_void: bool,
 }
 
 #[derive(Clone, Hash)]
@@ -33,13 +31,15 @@ pub(super) struct CoursePromises {
     /// The terms that have had a leader, ascending.
     led: Vec<u32>,
     committed: Vec<PromisedEntry>,
+    /// Whether the course has had a *gap*: a committed entry, but not the last, has lost its last copy.
+    has_gap: bool,
 }
 
 impl CoursePromises {
     /// Returns the promises of a cluster whose first leader has committed this log on all nodes.
     pub(super) fn new(log: &EntryList) -> CoursePromises {
-        let entry = PromisedEntry { term: 1, committed_in: 1, is_lone: false, is_void: false };
-        CoursePromises { led: vec![1], committed: vec![entry; log.len().into()] }
+        let entry = PromisedEntry { term: 1, committed_in: 1, is_lone: false };
+        CoursePromises { led: vec![1], committed: vec![entry; log.len().into()], has_gap: false }
     }
 
     fn entries(&self) -> impl DoubleEndedIterator<Item = (u8, &PromisedEntry)> + Clone {
@@ -47,7 +47,7 @@ impl CoursePromises {
     }
 
     pub(super) fn has_gap(&self) -> bool {
-        self.committed.iter().any(|entry| entry.is_void)
+        self.has_gap
     }
 
     pub(super) fn on_win(&mut self, leader: &RecoveringNode) -> Result<(), BrokenPromise> {
@@ -67,7 +67,7 @@ impl CoursePromises {
         let is_lone = leader.members(setting).is_only_elector(leader.node_id());
         for index in self.committed.len() as u8 + 1..=leader.disk.commit {
             let term = log.term_at(index);
-            self.committed.push(PromisedEntry { term, committed_in: leader.disk.term, is_lone, is_void: false });
+            self.committed.push(PromisedEntry { term, committed_in: leader.disk.term, is_lone });
         }
         Ok(())
     }
@@ -92,16 +92,14 @@ impl CoursePromises {
     pub(super) fn note_losses(&mut self, nodes: &[RecoveringNode], setting: &ModelSetting) -> bool {
         let last = self.committed.len();
         let mut has_later_copy = false;
-        let mut has_gap = false;
-        for (at, entry) in self.committed.iter_mut().enumerate().rev() {
+        for (at, entry) in self.committed.iter().enumerate().rev() {
             let has_copy = entry.has_copy(nodes, at as u8 + 1);
             let may_vanish = if has_later_copy { setting.allows_gaps } else { entry.is_lone };
             if !has_copy && !may_vanish {
                 return false;
             }
             has_later_copy |= has_copy;
-            has_gap |= !has_copy && at + 1 < last;
-            entry.is_void |= has_gap && !setting.is_exact;
+            self.has_gap |= !has_copy && at + 1 < last;
         }
         true
     }
@@ -112,8 +110,8 @@ impl PromisedEntry {
         nodes.iter().any(|node| index <= node.durable() && node.disk.log.has_copy(index, self.term))
     }
 
-    /// Returns whether a log holds this entry, or a guess in its place. Up to a gap, any entry may stand in its place.
+    /// Returns whether a log holds this entry, even if it cannot read the entry.
     fn is_in(&self, log: &EntryList, index: u8) -> bool {
-        log.get(index).is_some_and(|entry| entry.term == self.term || entry.is_guessed() || self.is_void)
+        log.term_at(index) == self.term
     }
 }

@@ -14,7 +14,7 @@ pub(super) struct RecordedCourse {
 }
 
 /// A course for each rule.
-pub(super) const WITHOUT_RULES: [RecordedCourse; 19] = [
+pub(super) const WITHOUT_RULES: [RecordedCourse; 12] = [
     RecordedCourse {
         word: "without=floor-in-voting",
         setting: "123 elections=1 records=1 marks=1 losses=1",
@@ -61,28 +61,10 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 19] = [
                 ask(1,2) win(1) ask(3,4) win(3)",
     },
     RecordedCourse {
-        word: "without=peers-before-guess",
-        setting: "1,123 done=2 elections=1 records=3 holes=1",
-        steps: "propose(1) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,6) commit(2) hole(2,2,5) \
-                answer(2,1) fetch(2,1)",
-    },
-    RecordedCourse {
         word: "without=learners",
         setting: "123 learners=1 elections=1 records=1 marks=2 losses=2",
         steps: "mark(1) mark(2) propose(1) send(1,2,2) commit(1) send(1,4,2) lose(2) lose(1) answer(1,2) answer(1,3) \
                 campaign(1) ask(1,3) win(1)",
-    },
-    RecordedCourse {
-        word: "without=guess-in-campaigns",
-        setting: "1,123 elections=2 records=1 holes=2 gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
-                hole(1,2,3) hole(2,2,3) answer(1,2) answer(1,3) campaign(1) win(1)",
-    },
-    RecordedCourse {
-        word: "without=private-guess",
-        setting: "1,123 elections=2 records=1 holes=2 gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
-                hole(1,2,3) hole(2,2,3) answer(2,1) answer(2,3) answer(1,2) campaign(1) win(1)",
     },
     RecordedCourse {
         word: "without=only-voter",
@@ -101,39 +83,10 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 19] = [
         steps: "mark(2) campaign(3) ask(3,2) win(3) send(3,2,2) commit(3) lose(2) answer(2,1) campaign(2) ask(2,1) \
                 win(2)",
     },
-    RecordedCourse {
-        word: "without=cleared-by-log",
-        setting: "1,123 elections=2 records=1 holes=3 commits gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) commit(1) campaign(2) ask(2,3) win(2) \
-                send(2,3,5) commit(2) hole(1,2,3) hole(2,2,3) hole(3,2,3) answer(2,1) answer(2,3) answer(3,1) \
-                answer(3,2) answer(1,2) answer(1,3) campaign(1) win(1)",
-    },
-    RecordedCourse {
-        word: "without=cleared-by-members",
-        setting: "1,123,23 elections=4 records=1 holes=3 commits gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) campaign(2) ask(2,3) win(2) \
-                send(2,3,5) commit(2) send(2,1,5) change(2) campaign(1) ask(1,3) win(1) hole(1,2,3) hole(2,2,3) \
-                hole(3,2,3) answer(2,1) answer(2,3) answer(3,1) answer(3,2) answer(1,2) answer(1,3) learn(2,3) \
-                campaign(2) ask(2,3) win(2) campaign(1) win(1)",
-    },
-    RecordedCourse {
-        word: "without=cleared-term",
-        setting: "1,123 elections=2 records=1 holes=2 commits gaps late-flush",
-        steps: "change(1) flush(1) send(1,2,2) commit(1) change(1) propose(1) flush(1) send(1,2,4) commit(1) \
-                campaign(2) ask(2,3) win(2) hole(1,2,3) hole(2,2,3) answer(2,1) answer(2,3) answer(1,2) answer(1,3) \
-                campaign(1) win(1)",
-    },
-    RecordedCourse {
-        word: "without=settled-by-commit",
-        setting: "1,123 elections=2 records=1 crashes=1 holes=3 commits gaps",
-        steps: "change(1) send(1,2,2) commit(1) change(1) propose(1) send(1,2,4) campaign(2) ask(2,3) win(2) \
-                send(2,3,5) commit(2) hole(1,2,3) hole(2,2,3) hole(3,2,3) answer(3,1) answer(3,2) answer(1,2) \
-                answer(1,3) answer(2,1) answer(2,3) crash(1) answer(1,2) campaign(1) win(1)",
-    },
 ];
 
 /// The courses beyond the assumptions. The product breaks a promise in each of them.
-pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 2] = [
+pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 1] = [
     // Node 1 skips to the term that node 3 states, leads, and loses both terms. It then skips to the same term again.
     RecordedCourse {
         word: "lost-skips",
@@ -141,29 +94,11 @@ pub(super) const WITHOUT_ASSUMPTIONS: [RecordedCourse; 2] = [
         steps: "mark(1) mark(2) mark(3) lose(3) crash(3) lose(1) answer(1,2) answer(1,3) campaign(1) ask(1,2) win(1) \
                 lose(1) lose(2) answer(1,2) answer(1,3) answer(2,1) answer(2,3) campaign(1) ask(1,2) win(1)",
     },
-    // Node 2 fills a gap with an entry that was never committed.
-    RecordedCourse {
-        word: "exact",
-        setting: "123 elections=1 records=3 holes=2 gaps",
-        steps: "propose(1) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) hole(2,2,3) \
-                hole(3,2,3) answer(2,1) answer(2,3) fetch(2,1)",
-    },
 ];
 
 /// The removals that do no harm to nodes with a journal.
-const ONLY_WITHOUT_JOURNALS: [&str; 11] = [
-    "without=forgone-vote",
-    "without=skipped-terms",
-    "without=counted-starts",
-    "without=own-term",
-    "without=peers-before-guess",
-    "without=guess-in-campaigns",
-    "without=private-guess",
-    "without=cleared-by-log",
-    "without=cleared-by-members",
-    "without=cleared-term",
-    "without=settled-by-commit",
-];
+const ONLY_WITHOUT_JOURNALS: [&str; 4] =
+    ["without=forgone-vote", "without=skipped-terms", "without=counted-starts", "without=own-term"];
 
 /// Courses that break a promise although each node has a journal. They concern only the end of a log.
 const WITH_JOURNALS: [RecordedCourse; 3] = [
@@ -187,16 +122,16 @@ const WITH_JOURNALS: [RecordedCourse; 3] = [
 ];
 
 /// Settings and courses that would break a promise without a detail of a rule. The model cannot remove these details.
-const DETAILS: [(&str, &str); 4] = [
+const DETAILS: [(&str, &str); 3] = [
     // The entries move from node 2 to node 1. Node 3 asks again, and does not take a replaced entry of the learner.
     (
-        "123 learners=1 elections=1 records=3 holes=2",
+        "123 learners=1 elections=1 records=3 holes=2 journals=1234",
         "propose(1) send(1,4,2) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) hole(3,2,3) \
          answer(3,1) answer(3,4) send(2,1,4) hole(2,2,3) answer(3,2) fetch(3,4)",
     ),
     // The floor of node 2 lies after a gap, and so protects the committed entry there.
     (
-        "123 elections=1 records=2 marks=1 losses=1 holes=1 gaps",
+        "123 elections=1 records=2 marks=1 losses=1 holes=1 gaps journals=1",
         "propose(1) propose(1) mark(2) send(1,2,3) commit(1) hole(1,2,2) lose(2) answer(1,2) answer(1,3) answer(2,1) \
          answer(2,3) campaign(3) ask(3,2) win(3)",
     ),
@@ -205,14 +140,6 @@ const DETAILS: [(&str, &str); 4] = [
         "1,123 elections=2 crashes=1 marks=1 losses=1 late-flush",
         "change(1) send(1,2,2) crash(1) mark(1) campaign(1) win(1) lose(1) answer(1,2) answer(1,3) campaign(2) \
          ask(2,1) win(2)",
-    ),
-    // The sketch of node 2 names the last entry of its guess, so node 1 does not take the learner's entry for it.
-    (
-        "1,123 learners=1 elections=3 records=5 crashes=1 holes=2 late-flush gaps",
-        "propose(1) propose(1) propose(1) send(1,4,4) crash(1) campaign(1) win(1) flush(1) commit(1) change(1) \
-         flush(1) send(1,2,3) commit(1) change(1) propose(1) propose(1) flush(1) send(1,2,6) commit(1) campaign(2) \
-         ask(2,3) win(2) hole(2,2,4) hole(1,2,5) answer(2,1) answer(2,3) answer(2,4) answer(1,2) answer(1,3) \
-         answer(1,4) campaign(1) win(1)",
     ),
 ];
 
@@ -235,10 +162,10 @@ impl RecordedCourse {
     }
 }
 
-/// Fails if a course that needs a guessed vote, term or members still breaks a promise with a journal on each node.
-fn replay_guesses_with_journals() -> impl Iterator<Item = Result<ModelCounts, ModelError>> {
-    let guesses = WITHOUT_RULES.iter().filter(|course| ONLY_WITHOUT_JOURNALS.contains(&course.word));
-    guesses
+/// Fails if a course that needs a lost vote still breaks a promise with a journal on each node.
+fn replay_lost_votes_with_journals() -> impl Iterator<Item = Result<ModelCounts, ModelError>> {
+    let courses = WITHOUT_RULES.iter().filter(|course| ONLY_WITHOUT_JOURNALS.contains(&course.word));
+    courses
         .chain(&WITHOUT_ASSUMPTIONS)
         .map(|course| require_safety(&format!("{} {} journals=123456", course.setting, course.word), course.steps))
 }
@@ -247,7 +174,7 @@ pub(super) fn replay_all() -> Result<ModelCounts, ModelError> {
     let removals = WITHOUT_RULES.iter().chain(&WITHOUT_ASSUMPTIONS).chain(&WITH_JOURNALS).map(RecordedCourse::check);
     let details = DETAILS.into_iter().map(|(setting, steps)| require_safety(setting, steps));
     let mut sum = ModelCounts::default();
-    for counts in removals.chain(details).chain(replay_guesses_with_journals()) {
+    for counts in removals.chain(details).chain(replay_lost_votes_with_journals()) {
         sum.steps += counts?.steps;
         sum.courses += 1;
     }

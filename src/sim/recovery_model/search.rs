@@ -41,12 +41,11 @@ impl ModelCounts {
     fn add_step(&mut self, step: CourseStep, before: &ModelCluster, after: &ModelCluster, setting: &ModelSetting) {
         let old = before.node(step.numbers[0]);
         let new = after.node(step.numbers[0]);
-        let log = &new.disk.log;
         let has_linked = step.action == CourseAction::Answer && old.is_unlinked && !new.is_unlinked;
         let has_damage = after.budget.losses < setting.budget.losses || after.budget.holes < setting.budget.holes;
         self.steps += 1;
         self.doubts += u64::from(old.is_in_doubt && !new.is_in_doubt);
-        self.guesses += u64::from(has_linked && log.indexes().any(|index| log.at(index).is_guessed()));
+        self.links += u64::from(has_linked);
         self.gaps += u64::from(after.promises.has_gap() && !before.promises.has_gap());
         self.commits += u64::from(step.action == CourseAction::Commit && has_damage);
     }

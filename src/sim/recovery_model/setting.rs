@@ -22,19 +22,12 @@ pub(super) enum RecoveryRule {
     CountedStarts,
     OwnTerm,
     PeersBeforeFloor,
-    PeersBeforeGuess,
     Learners,
-    GuessInCampaigns,
-    PrivateGuess,
     OnlyVoter,
-    ClearedByLog,
-    ClearedByMembers,
-    ClearedTerm,
-    SettledByCommit,
 }
 
 /// The rules, with their names in a setting and in `docs/recovery.md`.
-pub(super) const RULES: [(RecoveryRule, &str); 19] = [
+pub(super) const RULES: [(RecoveryRule, &str); 12] = [
     (RecoveryRule::FloorInVoting, "floor-in-voting"),
     (RecoveryRule::FloorInCampaigns, "floor-in-campaigns"),
     (RecoveryRule::FloorFromTerm, "floor-from-term"),
@@ -45,15 +38,8 @@ pub(super) const RULES: [(RecoveryRule, &str); 19] = [
     (RecoveryRule::CountedStarts, "counted-starts"),
     (RecoveryRule::OwnTerm, "own-term"),
     (RecoveryRule::PeersBeforeFloor, "peers-before-floor"),
-    (RecoveryRule::PeersBeforeGuess, "peers-before-guess"),
     (RecoveryRule::Learners, "learners"),
-    (RecoveryRule::GuessInCampaigns, "guess-in-campaigns"),
-    (RecoveryRule::PrivateGuess, "private-guess"),
     (RecoveryRule::OnlyVoter, "only-voter"),
-    (RecoveryRule::ClearedByLog, "cleared-by-log"),
-    (RecoveryRule::ClearedByMembers, "cleared-by-members"),
-    (RecoveryRule::ClearedTerm, "cleared-term"),
-    (RecoveryRule::SettledByCommit, "settled-by-commit"),
 ];
 
 /// The number of steps of each limited kind that a course may still take.
@@ -87,8 +73,6 @@ pub(super) struct ModelSetting {
     pub(super) shares_commits: bool,
     /// Whether a committed entry may lose its last copy, as long as a later committed entry has a copy.
     pub(super) allows_gaps: bool,
-    /// Whether the entries up to a gap must stay the same, too. The product does not promise that.
-    pub(super) is_exact: bool,
     /// Whether a leader and its voters may lose a term that their own counts of starts do not reach.
     pub(super) loses_skips: bool,
     removed: Option<RecoveryRule>,
@@ -132,7 +116,6 @@ impl ModelSetting {
                 "commits" => self.shares_commits = true,
                 "gaps" => self.allows_gaps = true,
                 "lost-skips" => self.loses_skips = true,
-                "exact" => self.is_exact = true,
                 _ => return None,
             }
             return Some(());

@@ -2,13 +2,12 @@
 //! sketches, and carries out the decisions of the production code.
 
 use std::hash::{Hash, Hasher};
-use std::ops::Range;
 use std::rc::Rc;
 
-use super::entries::{EntryKnowledge, EntryList, ModelEntry};
+use super::entries::{EntryList, ModelEntry};
 use super::node::{ModelDisk, ModelRole, RecoveringNode};
 use super::setting::{ModelSetting, NODES_MAX, RecoveryRule};
-use crate::log::{ChainMeans, ChainSearch, DoubtfulStarts, LogSketch, NamedMembers, RoundEnd, SurveyAnswers, Surveyor};
+use crate::log::{ChainMeans, ChainSearch, DoubtfulStarts, LogSketch, NamedMembers, SurveyAnswers, Surveyor};
 use crate::types::{EntryId, Index, NodeId, NodeSet, Term};
 
 /// The facts from which a node builds its sketch.
@@ -49,7 +48,7 @@ impl SketchSource {
         let members = setting.members[log.members_position()];
         sketch.in_force = NamedMembers { index: log.members_index().into(), members };
         if self.is_linked {
-            self.add_linked(&mut sketch, setting);
+            self.add_linked(&mut sketch);
         } else {
             self.add_fragments(&mut sketch);
         }
@@ -60,16 +59,10 @@ impl SketchSource {
         sketch
     }
 
-    fn add_linked(&self, sketch: &mut LogSketch, setting: &ModelSetting) {
+    fn add_linked(&self, sketch: &mut LogSketch) {
         let ModelDisk { log, commit, .. } = &self.disk;
-        let mut guessed: Vec<Range<u64>> = Vec::new();
         for index in log.indexes() {
-            let id = log.id_at(index);
-            sketch.add_entry(id, Index((*commit).into()), index > 1);
-            guessed.extend(log.at(index).is_guessed().then_some(id.index.0..id.index.next().0));
-        }
-        if !guessed.is_empty() && setting.has(RecoveryRule::PrivateGuess) {
-            sketch.leave_out(&guessed);
+            sketch.add_entry(log.id_at(index), Index((*commit).into()), index > 1);
         }
     }
 
@@ -140,9 +133,7 @@ impl RecoveringNode {
         if !self.is_unlinked {
             self.advance_linked(&mut Rc::make_mut(&mut survey).answers, setting);
         }
-        // Only a node that learns the commit index can clear its guesses.
-        let may_clear = setting.shares_commits && self.last_guess() > Index::ZERO;
-        self.survey = (self.is_unlinked || self.is_in_doubt || may_clear).then_some(survey);
+        self.survey = (self.is_unlinked || self.is_in_doubt).then_some(survey);
     }
 
     fn advance_linked(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
@@ -150,7 +141,7 @@ impl RecoveringNode {
             self.is_suspended = false;
             self.floor = self.floor_from_term(setting);
         }
-        if self.is_in_doubt || self.has_committed_guess(setting) {
+        if self.is_in_doubt {
             self.use_leader(answers, setting);
             self.finish_round(answers, setting);
         }
@@ -160,9 +151,9 @@ impl RecoveringNode {
         }
     }
 
-    /// Returns the node as it asks its peers. Without the rule `awaits_all`, it knows no peers but the learners.
-    fn surveyor(&self, awaits_all: RecoveryRule, setting: &ModelSetting) -> Surveyor {
-        let known = if setting.has(awaits_all) { setting.nodes } else { setting.learners };
+    /// Returns the node as it asks its peers. Without the rule `peers-before-floor`, it knows no peers but the learners.
+    fn surveyor(&self, setting: &ModelSetting) -> Surveyor {
+        let known = if setting.has(RecoveryRule::PeersBeforeFloor) { setting.nodes } else { setting.learners };
         let ignored = if setting.has(RecoveryRule::Learners) { NodeSet::default() } else { setting.learners };
         let peers = known.difference(ignored).without(self.node_id());
         let own = self.sketch_source(setting).sketch(setting);
@@ -171,7 +162,7 @@ impl RecoveringNode {
 
     /// Builds the log of an unlinked node, if the answers suffice.
     fn link(&mut self, survey: &ModelSurvey, setting: &ModelSetting) {
-        let surveyor = self.surveyor(RecoveryRule::PeersBeforeGuess, setting);
+        let surveyor = self.surveyor(setting);
         let means = survey.answers.means(&surveyor, true);
         let peers = survey.answers.sketches().map(|(_, sketch)| sketch);
         let sketches: Vec<&LogSketch> = peers.chain([&surveyor.own]).collect();
@@ -183,23 +174,17 @@ impl RecoveringNode {
             }
             return;
         };
-        let guesses = chain.guesses(&sketches);
         let mut log = EntryList::default();
         for index in self.disk.log.indexes() {
             let id = chain.id_at(Index(index.into())).expect("the chain begins at index 1");
             let term = id.term.0 as u32;
-            let unknown = ModelEntry { term, knowledge: EntryKnowledge::Guessed, ..ModelEntry::default() };
             log.push(if self.disk.log.has_copy(index, term) {
                 *self.disk.log.at(index)
-            } else if guesses.iter().any(|run| (run.first..=run.last).contains(&id.index.0)) {
-                unknown
             } else {
                 let logs = survey.sources.iter().flatten().map(|source| &source.disk.log);
                 let members = logs.filter(|log| log.term_at(index) == term).map(|log| log.at(index).members).max();
-                let journaled_members =
-                    if self.has_journal(setting) { self.disk.log.at(index).journaled_members } else { 0 };
-                let members = members.unwrap_or(0).max(journaled_members);
-                ModelEntry { members, journaled_members: members, knowledge: EntryKnowledge::Lost, ..unknown }
+                let members = members.unwrap_or(0).max(self.disk.log.at(index).journaled_members);
+                ModelEntry { term, previous_term: 0, members, journaled_members: members, is_lost: true }
             });
         }
         self.disk.log = log;
@@ -217,7 +202,7 @@ impl RecoveringNode {
 
     /// Lowers the floor to the last entry of a leader that has answered.
     fn use_leader(&mut self, answers: &SurveyAnswers, setting: &ModelSetting) {
-        let mut surveyor = self.surveyor(RecoveryRule::PeersBeforeFloor, setting);
+        let mut surveyor = self.surveyor(setting);
         if !setting.has(RecoveryRule::CurrentLeader) {
             surveyor.own.term = Term(0);
         }
@@ -226,7 +211,7 @@ impl RecoveringNode {
 
     /// Lowers the floor and begins the next round, if every awaited node has answered in this round.
     fn finish_round(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
-        let mut surveyor = self.surveyor(RecoveryRule::PeersBeforeFloor, setting);
+        let mut surveyor = self.surveyor(setting);
         if !setting.has(RecoveryRule::OwnTerm) {
             surveyor.own.term = Term(0);
         }
@@ -236,46 +221,6 @@ impl RecoveringNode {
             self.floor = self.floor.min(floor);
             if std::mem::take(&mut self.is_suspended) {
                 self.forgo_term(end.term, setting);
-            }
-        }
-        if !self.is_suspended && self.has_committed_guess(setting) {
-            self.clear_guesses(end, &surveyor.own, setting);
-        }
-    }
-
-    /// Lets the node campaign in spite of its guesses, if the round allows that.
-    fn clear_guesses(&mut self, mut end: RoundEnd, own: &LogSketch, setting: &ModelSetting) {
-        if !setting.has(RecoveryRule::ClearedByLog) {
-            end.last = EntryId::default();
-        }
-        if !setting.has(RecoveryRule::ClearedByMembers) {
-            end.members_index = Index::ZERO;
-        }
-        if !end.clears_guesses(own) {
-            return;
-        }
-        self.cleared_after = Some(self.disk.log.members_index());
-        if setting.has(RecoveryRule::ClearedTerm) {
-            self.follow(end.term.0 as u32);
-        }
-        if !setting.has(RecoveryRule::SettledByCommit) {
-            self.settle_guesses();
-        }
-    }
-
-    /// Settles the cleared guesses of a leader or its follower, if that leader has committed an entry of its term.
-    pub(super) fn settle_guesses_with_leader(&mut self) {
-        if self.disk.log.term_at(self.disk.commit) == self.disk.term {
-            self.settle_guesses();
-        }
-    }
-
-    fn settle_guesses(&mut self) {
-        let Some(members) = self.cleared_after else { return };
-        for index in members + 1..=self.disk.log.len() {
-            let entry = self.disk.log.at_mut(index);
-            if entry.is_guessed() {
-                entry.knowledge = EntryKnowledge::Lost;
             }
         }
     }

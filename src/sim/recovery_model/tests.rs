@@ -19,7 +19,7 @@ fn each_rule_and_each_assumption_is_needed() {
 
 #[test]
 fn all_rules_pass_every_state_of_small_settings() {
-    for setting in ["123 elections=1 marks=1 losses=1", "123 records=2 holes=1"] {
+    for setting in ["123 elections=1 marks=1 losses=1", "123 records=2 holes=1 journals=123"] {
         let counts = check_every_state(setting).unwrap_or_else(|error| panic!("{error}"));
         assert!(counts.states > 500, "{setting}: {counts:?}");
     }
@@ -45,7 +45,7 @@ fn both_searches_find_a_removed_rule_and_their_courses_replay() {
 #[test]
 fn search_that_sees_too_little_fails() {
     assert!(matches!(check_random_courses("123", 0), Err(ModelError::Idle { event: "doubt", .. })));
-    assert!(matches!(check_every_state("123 holes=1"), Err(ModelError::Idle { event: "guess", .. })));
+    assert!(matches!(check_every_state("123 holes=1"), Err(ModelError::Idle { event: "link", .. })));
     let without_entries = check_every_state("123 marks=1 losses=1");
     assert!(matches!(without_entries, Err(ModelError::Idle { event: "commit after a loss", .. })));
 }
