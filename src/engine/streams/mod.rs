@@ -144,7 +144,7 @@ impl<P: StreamPort> StreamSet<P> {
     }
 
     /// Stamps a record and sends it. The record consists of `parts`.
-    #[inline]
+    #[inline(never)] // Inlined beside the path of bundles, it takes registers from that path.
     pub(crate) fn submit(
         &self,
         submitter: SubmittingThread,
