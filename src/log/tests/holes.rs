@@ -395,11 +395,10 @@ fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     let closed = log.writer().closing_mark();
     let mut image = close(log);
     image.0.get_mut(&1).unwrap()[end..].fill(0);
-    for mark in [closed, ClosingMark::default()] {
+    for closed in [closed, ClosingMark::default()] {
         let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
         let (log, shards) =
-            Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, closed: mark, journal: None })
-                .unwrap();
+            Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, closed, journal: None }).unwrap();
         assert!(log.shard(SHARDS[0]).is_in_doubt());
         assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
     }

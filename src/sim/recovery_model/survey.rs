@@ -151,7 +151,7 @@ impl RecoveringNode {
         }
     }
 
-    /// Returns the node as it asks its peers. Without the rule `peers-before-floor`, it knows no peers but the learners.
+    /// Returns the node as it asks its peers. Without `peers-before-floor`, it knows no peers but the learners.
     fn surveyor(&self, setting: &ModelSetting) -> Surveyor {
         let known = if setting.has(RecoveryRule::PeersBeforeFloor) { setting.nodes } else { setting.learners };
         let ignored = if setting.has(RecoveryRule::Learners) { NodeSet::default() } else { setting.learners };
