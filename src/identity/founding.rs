@@ -34,6 +34,15 @@ pub(crate) struct SavedFounding {
     /// Whether an engine of the cluster has ever held a lease.
     pub(crate) has_takeover: bool,
     pub(crate) level: LevelStanding,
+    /// The level that the node has concluded last. The node rises to it after the save, if it still concludes it.
+    pub(crate) concluded_level: ClusterLevel,
+}
+
+impl SavedFounding {
+    /// Returns the standing that the node's files must have.
+    pub(crate) fn level_to_save(&self) -> LevelStanding {
+        LevelStanding { cluster: self.level.cluster.max(self.concluded_level), ..self.level }
+    }
 }
 
 /// A node's knowledge of its cluster's founding and level. All lanes of the node share it.

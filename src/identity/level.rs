@@ -4,6 +4,9 @@
 //! raises the level once every member has stated this release in the leader's term. A deposed leader, which may not
 //! know all members, thus raises nothing. The other nodes take the level from any peer.
 //!
+//! A node rises only after it has saved the level, and only if it still concludes that level then. So a node that
+//! cannot save keeps the last level in every respect.
+//!
 //! A node at the new level has no peer of the last release: it rejects such a peer, and does not rise beside one.
 
 use crate::types::{ClusterLevel, NodeId, NodeSet, Term};

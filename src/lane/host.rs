@@ -50,6 +50,8 @@ pub trait LaneHost {
 pub struct FixedHost {
     pub(crate) founding: FoundingState,
     pub(crate) incarnation: u32,
+    /// Whether each save of a new level fails.
+    pub(crate) cannot_save: bool,
 }
 
 impl LaneHost for FixedHost {
@@ -78,7 +80,8 @@ impl LaneHost for FixedHost {
     }
 
     fn durable_level(&self) -> ClusterLevel {
-        self.founding.saved.level.cluster
+        let saved = &self.founding.saved;
+        if self.cannot_save { saved.level.cluster } else { saved.level_to_save().cluster }
     }
 
     fn allows_founding(&mut self) -> bool {

@@ -135,11 +135,8 @@ impl Supervisor {
         queues.sort_by_key(|&(lane, _)| lane);
         self.stopper.attach_queues = Arc::new(queues.into_iter().map(|(_, queue)| queue).collect());
         outcome?;
-        let founding = &self.data_dir.peers.founding;
         // An engine of the last release is noted before an operator can look for that note.
-        if founding.durable_level() != founding.level() {
-            self.write_peers();
-        }
+        self.complete_level();
         self.data_dir.mark_complete()
     }
 
@@ -188,7 +185,7 @@ impl Supervisor {
                         self.raise_incarnation();
                         raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
                         raise_at = Instant::now() + raise_after;
-                        self.repeat_failed_level();
+                        self.complete_level();
                     }
                     continue;
                 }
@@ -224,10 +221,9 @@ impl Supervisor {
         }
     }
 
-    /// Saves the level again if that has failed, because the node does not use a level that it could forget.
-    fn repeat_failed_level(&self) {
-        let founding = &self.data_dir.peers.founding;
-        if founding.durable_level().cluster != founding.level().cluster {
+    /// Saves the level and the holds if the files lack a change, such as after a failed save.
+    fn complete_level(&self) {
+        if self.data_dir.peers.founding.has_unsaved_level() {
             self.write_peers();
         }
     }

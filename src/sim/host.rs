@@ -47,7 +47,7 @@ impl LaneHost for SimHost {
     }
 
     fn durable_level(&self) -> ClusterLevel {
-        self.env.borrow().nodes[self.node].founding.borrow().saved.level.cluster
+        self.env.borrow().nodes[self.node].founding.borrow().saved.level_to_save().cluster
     }
 
     fn allows_founding(&mut self) -> bool {

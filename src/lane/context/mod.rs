@@ -139,17 +139,16 @@ impl<P: Platform> Context<P> {
         result.expect("a host calls the function")
     }
 
-    /// Copies the node's level. A new level counts only once the node would still have it after a crash.
+    /// Copies the node's level.
     pub(super) fn refresh_level(&mut self) {
         let library = self.engines.lease.and_then(|lease| self.engines.report.library(&lease.terms));
-        let standing = self.with_founding(|state| {
+        self.level = self.with_founding(|state| {
             // An operator can let the node forget only an engine that has gone.
             if library == Some(ClusterLevel::Last) {
                 state.saved.level.admit_engine(ClusterLevel::Last);
             }
             state.saved.level
         });
-        self.level = LevelStanding { cluster: self.host().durable_level(), ..standing };
     }
 }
 

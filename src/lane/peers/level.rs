@@ -48,8 +48,11 @@ impl LevelExchange {
         let followers =
             (first.raft.role() == Role::Leader).then(|| first.raft.members().all().without(cx.options.node));
         let level = self.agreement.conclude(LevelFacts { own, followers, earlier_peers });
-        if cx.with_founding(|state| state.saved.level.rise_to(level)) {
+        cx.with_founding(|state| state.saved.concluded_level = level);
+        if level == cx.host().durable_level() && cx.with_founding(|state| state.saved.level.rise_to(level)) {
+            cx.refresh_level();
             cx.observer.level_rose(level);
+            self.uninformed = connected;
         }
         let is_due = self.sent.is_none_or(|(sent, repeat_at)| sent != own || cx.now >= repeat_at);
         if is_due {

@@ -50,6 +50,23 @@ fn node_that_has_missed_the_rise_learns_of_it() {
 }
 
 #[test]
+fn leader_that_cannot_save_the_level_keeps_the_last_level_and_obeys_a_later_hold() {
+    let mut trio = Trio::held_by(2);
+    trio.lanes[0].context.observer.0.cannot_save = true;
+    change(&mut trio, 2, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+    change(&mut trio, 0, |state| assert_eq!(state.saved.level.cluster, Last, "greetings use this level"));
+
+    change(&mut trio, 1, |state| state.saved.level.is_held = true);
+    trio.run_for(TIMEOUT);
+    trio.lanes[0].context.observer.0.cannot_save = false;
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+    change(&mut trio, 0, |state| assert_eq!(state.saved.level_to_save().cluster, Last));
+    change(&mut trio, 1, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
+}
+
+#[test]
 fn engine_of_the_last_release_keeps_the_level_and_is_refused_after_the_rise() {
     let mut trio = Trio::held_by(2);
     trio.serve_engines();

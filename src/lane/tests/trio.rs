@@ -39,7 +39,7 @@ impl PeerTransport for TrioLink {
     }
 }
 
-pub(super) struct TrioObserver(FixedHost);
+pub(super) struct TrioObserver(pub(super) FixedHost);
 
 impl Observer for TrioObserver {
     fn host(&self) -> &dyn LaneHost {

@@ -200,6 +200,7 @@ impl SharedFounding {
                 exists: file.cluster_exists,
                 has_takeover: config.data_dir.join(TAKEOVER_FILE).exists(),
                 level: holds::standing(&config.data_dir, ClusterLevel::from_number(file.level.unwrap_or(0))),
+                ..SavedFounding::default()
             };
             let expects_engine = saved.has_takeover || start.is_some() && config.engine.streams;
             has_unknown_engine = expects_engine && file.level.is_none();
@@ -236,7 +237,8 @@ impl SharedFounding {
 
     /// Writes the file of a data directory.
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
-        let SavedFounding { founding, restored, exists, has_takeover, level } = self.lock().state.saved;
+        let saved @ SavedFounding { founding, restored, exists, has_takeover, .. } = self.begin_save();
+        let level = saved.level_to_save();
         if let Some(founding) = founding {
             complete_restored(directory, founding)?;
         }
@@ -280,7 +282,21 @@ impl SharedFounding {
         Ok(())
     }
 
-    /// Returns the level that this process knows.
+    /// Returns the state to save. A level that the node no longer concludes stops counting as durable at once.
+    fn begin_save(&self) -> SavedFounding {
+        let timed = &mut *self.lock();
+        let saved = timed.state.saved;
+        timed.durable_level.cluster = timed.durable_level.cluster.min(saved.level_to_save().cluster);
+        saved
+    }
+
+    /// Returns whether the files lack a change of the level or of the holds.
+    pub(crate) fn has_unsaved_level(&self) -> bool {
+        let timed = self.lock();
+        timed.durable_level != timed.state.saved.level_to_save()
+    }
+
+    /// Returns the level that this process uses.
     pub(crate) fn level(&self) -> LevelStanding {
         self.lock().state.saved.level
     }

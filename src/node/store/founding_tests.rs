@@ -56,13 +56,32 @@ fn new_level_counts_once_it_is_saved_in_format_3() {
     let (_directory, config) = empty_directory();
     let founding = load(&config);
     founding.lock().state.adopt(FoundingId::new(0x1234_5678_9abc_def0).unwrap());
-    assert!(founding.lock().state.saved.level.rise_to(ClusterLevel::Own));
+    founding.lock().state.saved.concluded_level = ClusterLevel::Own;
+    assert!(founding.save(&config.data_dir.join("missing"), &PeerRecords::default()).is_err());
     assert_eq!(founding.durable_level().cluster, ClusterLevel::Last);
+    assert!(founding.has_unsaved_level());
     save(&founding, &config);
+    assert!(!founding.has_unsaved_level());
     assert_eq!(founding.durable_level().cluster, ClusterLevel::Own);
     let saved = fs::read_to_string(config.data_dir.join(FILE)).unwrap();
     assert_eq!(saved, include_str!("../../../tests/formats/history-3"));
     assert_eq!(load(&config).durable_level().cluster, ClusterLevel::Own);
+}
+
+#[test]
+fn saved_level_is_taken_back_only_until_the_node_has_risen() {
+    for (has_risen, level) in [(false, ClusterLevel::Last), (true, ClusterLevel::Own)] {
+        let (_directory, config) = empty_directory();
+        let founding = load(&config);
+        founding.lock().state.saved.concluded_level = ClusterLevel::Own;
+        save(&founding, &config);
+        assert_eq!(founding.lock().state.saved.level.rise_to(level), has_risen);
+        founding.lock().state.saved.concluded_level = ClusterLevel::Last;
+        founding.begin_save();
+        assert_eq!(founding.durable_level().cluster, level, "the file may be replaced at any moment");
+        save(&founding, &config);
+        assert_eq!(load(&config).level().cluster, level);
+    }
 }
 
 #[test]
