@@ -7,6 +7,7 @@ use plimsoll::client::Writer;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::Node;
 use plimsoll::types::{NodeId, ShardId};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::health::{run, started};
@@ -76,6 +77,26 @@ fn running_node_notices_a_hold() {
     await_level(&cluster, "0.1.3", &[1, 2]);
     assert_done(&survivors::run(&cluster, TWO, &["way-back", "unhold"], ""));
     await_level(&cluster, "0.1.3", &[1]);
+}
+
+#[test]
+fn hold_fails_while_the_running_node_does_not_confirm_it() {
+    let mut cluster = held_by_two("frozen-hold");
+    cluster.signal(ONE, Signal::STOP).unwrap();
+    assert_says(&run(&cluster, &["way-back", "hold", "0.1.3"]), 2, "has not confirmed it");
+    cluster.signal(ONE, Signal::CONT).unwrap();
+    await_level(&cluster, "0.1.3", &[1, 2]);
+}
+
+#[test]
+fn hold_is_refused_on_a_node_that_cannot_save_the_level_of_its_cluster() {
+    let cluster = held_by_two("unsaved-level");
+    wait_for("node 2 leads", || run(&cluster, &["transfer", "--shard", "0", "--to", "2"]).status.success());
+    let obstacle = cluster.config(ONE).data_dir.join("history.toml.new");
+    wait_for("the end of a save", || fs::create_dir(&obstacle).is_ok());
+    assert_done(&survivors::run(&cluster, TWO, &["way-back", "unhold"], ""));
+    await_level(&cluster, "0.2.0", &[]);
+    assert_says(&run(&cluster, &["way-back", "hold", "0.1.3"]), 2, "already has the level of release 0.2.0");
 }
 
 #[test]

@@ -69,6 +69,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
     ("node::reload",    &["client", "config", "logging", "security"]),
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
+    ("node::way_back",  &["client", "config"]),
     ("node::observe::overview", &["address", "client", "config", "os::affinity"]),
     ("doctor",          &["address", "config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
     ("local",           &["client", "config", "node", "raft::Role", "security"]),

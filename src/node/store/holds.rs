@@ -5,16 +5,20 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
 use super::files::if_exists;
 use crate::identity::level::LevelStanding;
 use crate::types::ClusterLevel;
 
+/// Pause between two readings of the holds by a node at the last level.
+pub(crate) const HOLD_PERIOD: Duration = Duration::from_millis(100);
+
 /// The file of `plimsoll way-back hold`.
-pub(super) const OPERATOR_HOLD: &str = "hold-0.1.3";
+pub(crate) const OPERATOR_HOLD: &str = "hold-0.1.3";
 
 /// The file that exists while the node's last engine had the library of the last release.
-pub(super) const ENGINE_HOLD: &str = "hold-0.1.3-engine";
+pub(crate) const ENGINE_HOLD: &str = "hold-0.1.3-engine";
 
 /// The hold of release 0.1.3 for an earlier release.
 const EXPIRED_HOLD: &str = "way-back";
@@ -26,7 +30,7 @@ pub(super) fn standing(directory: &Path, cluster: ClusterLevel) -> LevelStanding
 }
 
 /// Creates a file durably. Root may run this in a directory that another user can write, so it follows no link there.
-pub(super) fn create(directory: &Path, name: &str) -> io::Result<()> {
+pub(crate) fn create(directory: &Path, name: &str) -> io::Result<()> {
     match File::create_new(directory.join(name)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => File::open(directory)?.sync_all(),
@@ -34,7 +38,7 @@ pub(super) fn create(directory: &Path, name: &str) -> io::Result<()> {
 }
 
 /// Removes a file durably. Returns whether it has existed.
-pub(super) fn remove(directory: &Path, name: &str) -> io::Result<bool> {
+pub(crate) fn remove(directory: &Path, name: &str) -> io::Result<bool> {
     let has_existed = if_exists(fs::remove_file(directory.join(name)))?.is_some();
     File::open(directory)?.sync_all()?;
     Ok(has_existed)

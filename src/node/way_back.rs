@@ -1,34 +1,35 @@
 //! An operator's commands on the way back to the last release. A running node notices them by itself.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::founding::read_level;
-use super::holds::{self, ENGINE_HOLD, OPERATOR_HOLD};
-use super::identity::{self, DataDir};
+use super::error::StartError;
+use super::running::RunningNode;
+use super::store::founding::read_level;
+use super::store::holds::{self, ENGINE_HOLD, HOLD_PERIOD, OPERATOR_HOLD};
+use super::store::identity::{self, DataDir};
+use crate::client::Client;
+use crate::client::overview::Overview;
 use crate::config::{CompatibleRelease, Config, ConfigError};
-use crate::node::error::StartError;
-use crate::node::running::RunningNode;
 use crate::types::ClusterLevel;
 
-/// Pause between two readings of the holds by a node at the last level.
-pub(crate) const HOLD_PERIOD: Duration = Duration::from_millis(100);
+/// Time within which a running node answers.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 /// Holds the way back to the last release open: the cluster begins no message and no format that this release lacks.
 /// The node may run meanwhile, with either release. A hold on one member is enough.
 ///
 /// # Errors
-/// If the node has never started on this data directory, the directory cannot be written, or the cluster has already
-/// left the level of the last release.
+/// If the node has never started on this data directory, the directory cannot be written, the cluster has already left
+/// the level of the last release, or the node runs and does not confirm the hold.
 pub fn hold_way_back(config: &Config, release: CompatibleRelease) -> Result<(), ConfigError> {
     check_directory(config)?;
     holds::create(&config.data_dir, OPERATOR_HOLD).map_err(|cause| unwritable(config, OPERATOR_HOLD, &cause))?;
-    let level = || read_level(config).map(|standing| standing.cluster).map_err(unusable);
-    if level()? == ClusterLevel::Last && RunningNode::find(&config.data_dir).is_some() {
-        // The cluster can still rise until the node has read the file and has told its leader.
-        std::thread::sleep(10 * HOLD_PERIOD + Duration::from_millis(config.raft.heartbeat_ms.into()));
+    let mut level = read_level(config).map_err(unusable)?.cluster;
+    if level == ClusterLevel::Last && RunningNode::find(&config.data_dir).is_some() {
+        level = await_hold(config)?;
     }
-    if level()? == ClusterLevel::Last {
+    if level == ClusterLevel::Last {
         return Ok(());
     }
     unhold_way_back(config)?;
@@ -36,6 +37,29 @@ pub fn hold_way_back(config: &Config, release: CompatibleRelease) -> Result<(), 
         "the cluster already has the level of release {}, so no node can return to {release}; keep this release",
         ClusterLevel::Own
     )))
+}
+
+/// Waits until the running node reports its hold, because the cluster can rise until the node has told its leader.
+/// Returns the highest level that a node reports.
+fn await_hold(config: &Config) -> Result<ClusterLevel, ConfigError> {
+    let node = config.node_id();
+    let unconfirmed = |why: &str| {
+        error(format!("node {node} has the file of the hold, but has not confirmed it: {why}; run this again"))
+    };
+    let options = config.client_options();
+    let until = Instant::now() + options.deadline;
+    let mut client = Client::connect(options).map_err(|cause| unconfirmed(&cause.to_string()))?;
+    loop {
+        let way_back = Overview::collect(&mut client, 0..1, ANSWER_TIME).way_back();
+        // A node of the last release keeps the level anyway, and obeys the file after its upgrade.
+        if way_back.level == ClusterLevel::Own || way_back.holding.union(way_back.earlier_nodes).contains(node) {
+            return Ok(way_back.level);
+        }
+        if Instant::now() >= until {
+            return Err(unconfirmed("the node hangs or is starting, see `plimsoll status`"));
+        }
+        std::thread::park_timeout(HOLD_PERIOD);
+    }
 }
 
 /// Removes the hold of [`hold_way_back`]. Returns whether there was a hold.
