@@ -185,7 +185,7 @@ impl SharedFounding {
     ) -> Result<SharedFounding, StartError> {
         let path = file_in(&config.data_dir);
         let mut saved = SavedFounding::default();
-        let mut has_unknown_engine = false;
+        let has_unknown_engine;
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
             if !(FORMAT..=RISEN_FORMAT).contains(&file.format) {
                 let reason =
@@ -211,9 +211,10 @@ impl SharedFounding {
             records.0.iter_mut().for_each(|record| record.current = None);
         } else {
             saved.level = holds::standing(&config.data_dir, ClusterLevel::Last);
+            has_unknown_engine = config.join && config.engine.streams;
         }
         let durable_level = saved.level;
-        // The last release or a restore has written the directory, so its engine counts as an engine of that release.
+        // After an upgrade, a restore or the loss of a disk, the node's engine may have the last release's library.
         saved.level.has_earlier_engine |= has_unknown_engine;
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
         let mut state = FoundingState::new(saved, members.without(config.node_id()));

@@ -120,3 +120,16 @@ fn restored_node_awaits_the_library_of_its_engine() {
         assert_eq!([restored, load(&config)].map(|it| it.level().stated()), [stated; 2]);
     }
 }
+
+#[test]
+fn only_a_joining_node_awaits_the_library_of_its_first_engine() {
+    let cases = [(true, true, ClusterLevel::Last), (true, false, ClusterLevel::Own), (false, true, ClusterLevel::Own)];
+    for (joins, has_streams, stated) in cases {
+        let (_directory, mut config) = empty_directory();
+        config.join = joins;
+        config.engine.streams = has_streams;
+        let new = load(&config);
+        save(&new, &config);
+        assert_eq!([new, load(&config)].map(|it| it.level().stated()), [stated; 2]);
+    }
+}
