@@ -17,7 +17,7 @@ pub(crate) use self::problem::{Effect, Problem};
 pub(crate) use self::verdict::{Occurrence, Verdict};
 use crate::raft::succession::{self, Contender, EngineRank, HandoverReason};
 use crate::raft::{Fitness, Role};
-use crate::types::{Index, NodeId, NodeSet, ShardId};
+use crate::types::{ClusterLevel, Index, NodeId, NodeSet, ShardId};
 use crate::wire::client::{HealthReport, ShardStatus, Symptom};
 
 /// Used part of a log, in thousandths, from which on it is reported.
@@ -62,6 +62,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     verdict.blame(Problem::TwoClusters, evidence.foreign);
     verdict.blame(Problem::Unreachable, evidence.silent);
     verdict.blame(Problem::CertificateExpires, evidence.expiring);
+    verdict.blame(Problem::EarlierRelease, evidence.below_level());
     assess_disks(evidence, &mut verdict);
     match evidence.best_witness() {
         Some(leader) if leader.leads() => assess_leader(evidence, leader, &mut verdict),
@@ -83,9 +84,9 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     }
     assess_engines(evidence, &mut verdict);
     assess_gateways(evidence, &mut verdict);
-    let has_cause =
-        verdict.blamed_for([Problem::Rejected, Problem::OtherDirectory, Problem::NoMember, Problem::Recovering]);
-    verdict.blame(Problem::Empty, evidence.empty().difference(has_cause));
+    let causes =
+        [Problem::EarlierRelease, Problem::Rejected, Problem::OtherDirectory, Problem::NoMember, Problem::Recovering];
+    verdict.blame(Problem::Empty, evidence.empty().difference(verdict.blamed_for(causes)));
     assess_links(evidence, &mut verdict);
     verdict
 }
@@ -213,6 +214,7 @@ fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let explained = [
         Problem::Unreachable,
+        Problem::EarlierRelease,
         Problem::Rejected,
         Problem::OtherDirectory,
         Problem::NoMember,
@@ -276,6 +278,7 @@ fn assess_followers(
     let unheard = followers.difference(report.heard);
     let mut blamed = NodeSet::default();
     for (problem, nodes) in [
+        (Problem::EarlierRelease, evidence.below_level()),
         (Problem::Rejected, report.rejected),
         (Problem::OtherDirectory, report.strangers),
         (Problem::NoMember, evidence.select(|witness| !report.members.contains(witness.node))),
@@ -321,6 +324,12 @@ impl Witness {
 impl ShardEvidence<'_> {
     fn select(&self, is_selected: impl Fn(&Witness) -> bool) -> NodeSet {
         self.witnesses.iter().filter(|witness| is_selected(witness)).map(|witness| witness.node).collect()
+    }
+
+    /// Returns the witnesses that run the last release, if the cluster has left the level of that release.
+    fn below_level(&self) -> NodeSet {
+        let has_risen = self.reports().any(|report| ClusterLevel::from_number(report.level) == ClusterLevel::Own);
+        self.select(|witness| has_risen && witness.report.level == 0)
     }
 
     fn behind_by_own_report(&self) -> NodeSet {

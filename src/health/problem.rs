@@ -79,6 +79,7 @@ problems! {
     EntriesLost NodeOutage "entries_lost" "holds committed entries that the leader lacks, and no longer follows it. Keep its data directory; its log names the entries"
     DiskStalled NodeOutage "disk_stalled" "has a disk that has finished no write for an election timeout. See `dmesg` there"
     DirectoryLost NodeOutage "directory_lost" "has lost its data directory, a segment file or the content of its raw device, and its log ends with its process. Stop no node before you have paused the writers and made a backup. Then replace this disk. Renaming the files back helps only if they never left their filesystem"
+    EarlierRelease NodeOutage "earlier_release" "runs release 0.1.3, but the cluster has the level of release 0.2.0, and rejects it. Upgrade the node"
     Rejected NodeOutage "rejected" "is rejected by its peers, and does not count. Its log has the reason and the remedy"
     OtherDirectory NodeOutage "other_directory" "runs on another data directory than the members name, and does not count. Run `plimsoll members replace` for it"
     NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members add`; after a lost disk, with `plimsoll members replace`"

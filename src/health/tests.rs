@@ -70,6 +70,23 @@ fn three_sound_voters_are_well() {
 }
 
 #[test]
+fn node_of_the_last_release_is_named_once_the_level_has_risen() {
+    let mut scene = Scene::well();
+    scene.report(1).level = ClusterLevel::Last as u64;
+    scene.report(2).level = ClusterLevel::Last as u64;
+    scene.expect(&[]);
+
+    scene.report(2).level = ClusterLevel::Own as u64;
+    scene.report(2).heard = set(&[1]);
+    for (node, connected) in [(1, set(&[2])), (2, set(&[1])), (3, set(&[]))] {
+        scene.report(node).connected = connected;
+    }
+    scene.expect(&[(Problem::EarlierRelease, &[3]), (Problem::NoSpare, &[])]);
+    scene.witness(3).status.last = EntryId::default();
+    scene.expect(&[(Problem::EarlierRelease, &[3]), (Problem::NoSpare, &[])]);
+}
+
+#[test]
 fn voter_that_answers_but_does_not_count_leaves_no_spare() {
     type Change = fn(&mut Scene);
     let unheard: &[(Problem, Change)] = &[

@@ -56,6 +56,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed })
 }
 
+/// Returns the lines of `status` for the problem with this name, if one of `nodes` has it.
+pub(crate) fn describe_problem(overview: &Overview, name: &str, nodes: NodeSet) -> Option<String> {
+    let problems = overview.problems_by_node().into_iter();
+    let found = problems.filter(|(kind, node, _)| kind.name == name && node.is_some_and(|node| nodes.contains(node)));
+    let lines: Vec<String> = found.map(|(.., line)| line).collect();
+    (!lines.is_empty()).then(|| lines.join(". Also, "))
+}
+
 /// Returns the nodes of each release, as in "0.1.3 on node 3; 0.2.0 on nodes 1, 2".
 fn describe_releases(overview: &Overview) -> String {
     let mut releases: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -23,12 +23,28 @@ use crate::{RELEASE_VERSION, cluster, earlier, today};
 /// The argument with which `teller` never stops submitting.
 const ENDLESS: &str = "1000000000";
 
+/// The commands' words about node 3 while it runs the release in a cluster at today's level.
+const EARLIER_NODE: &str =
+    "node 3 runs release 0.1.3, but the cluster has the level of release 0.2.0, and rejects it. Upgrade the node";
+
 /// Prepares a command with the configuration of a node.
 pub(crate) fn command_on(program: &Path, cluster: &Cluster, node: NodeId, arguments: &str) -> Command {
     let mut command = Command::new(program);
     command.args(arguments.split(' ')).arg("--config").arg(cluster.config_path(node));
     command.current_dir(cluster.directory());
     command
+}
+
+/// Returns all that today's command prints, whether it succeeds or not.
+fn printed_by(cluster: &Cluster, arguments: &str) -> String {
+    let output = command_on(today(), cluster, NodeId(1), arguments).output().unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[track_caller]
+fn await_text(cluster: &Cluster, arguments: &str, text: &str) {
+    let what = std::fmt::from_fn(|f| write!(f, "{text:?} in: {}", printed_by(cluster, arguments)));
+    wait_for(what, || printed_by(cluster, arguments).contains(text));
 }
 
 fn hold_command(cluster: &Cluster, node: NodeId) -> Command {
@@ -114,12 +130,20 @@ fn cluster_at_todays_level_refuses_a_hold_and_nodes_of_the_release() {
     wait_for("the peers refuse the release", || {
         [1, 2].iter().all(|peer| cluster.log(NodeId(*peer)).contains("the cluster has left the level of release 0.1.3"))
     });
+    await_text(&cluster, "status", EARLIER_NODE);
+    let status = printed_by(&cluster, "status");
+    assert!(!status.contains("network") && !status.contains("is empty"), "{status}");
+    output_of(&mut command_on(today(), &cluster, NodeId(1), "members remove 3"));
+    for command in ["members add 3 --within 0", "members add 3 --learner --within 0"] {
+        await_text(&cluster, command, EARLIER_NODE);
+    }
     cluster.kill(node).unwrap();
     fs::remove_dir_all(&directory).unwrap();
     fs::rename(&aside, &directory).unwrap();
 
     cluster.set_program(today());
     cluster.start(node).unwrap();
+    output_of(&mut command_on(today(), &cluster, NodeId(1), "members add 3 --within 60"));
     await_new_level(&cluster);
     assert_eq!(ledger.check(&cluster, &cluster.ids()), 2);
 }

@@ -190,6 +190,11 @@ fn wanted_by(members: &ShardMembers) -> (NodeSet, NodeSet) {
     (members.target, members.learners.difference(members.target))
 }
 
+/// Names those of `nodes` that the cluster rejects because of their release.
+fn describe_earlier_release(overview: &Overview, nodes: NodeSet) -> Option<String> {
+    crate::status::describe_problem(overview, "earlier_release", nodes)
+}
+
 fn is_interactive() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
@@ -348,10 +353,10 @@ impl Change {
             && let overview = Overview::collect(&mut self.client, shards.clone(), GREETING_TIME)
             && let Some((node, other)) = overview.missing_link(joining, voters)
         {
-            let why = format!(
+            let why = describe_earlier_release(&overview, NodeSet::from_iter([node, other])).unwrap_or(format!(
                 "the new voter {node} has no link to node {other}. Their logs name a setting that differs; otherwise \
                  check the [[member]] tables of both, and the firewall between them"
-            );
+            ));
             if Instant::now() >= self.until {
                 print_error(&format!("{effect}: {why}"));
                 return false;
@@ -384,22 +389,28 @@ impl Change {
     }
 
     /// Prints the result. `late` is a shard that does not have these members yet.
-    fn report(&self, voters: NodeSet, learners: NodeSet, late: Option<ShardId>) -> CommandResult {
+    fn report(&mut self, voters: NodeSet, learners: NodeSet, late: Option<ShardId>) -> CommandResult {
         self.print_json(voters, learners, late.is_none());
         if !self.json && late.is_none() {
             let copies = if learners.is_empty() { String::new() } else { format!("; copies on {learners}") };
             let unchanged = if self.has_changed { "" } else { "; nothing had to change" };
             print_line(&format!("the voters are {voters}{copies}{unchanged}"));
         }
-        let members = voters.union(learners);
-        if !self.status.absent().intersection(members).is_empty() {
-            print_error(&self.status.describe_absent(members).to_string());
+        let absent = self.status.absent().intersection(voters.union(learners));
+        if !absent.is_empty() {
+            print_error(&self.describe_absent(absent, ""));
         }
         let Some(shard) = late else { return CommandResult::Passed };
         print_error(&format!(
             "shard {shard} does not have the new members yet; see `plimsoll members list`, and run this again"
         ));
         CommandResult::Failed
+    }
+
+    /// Says why the leader does not hear these nodes. `guess` is added unless their release explains it.
+    fn describe_absent(&mut self, nodes: NodeSet, guess: &str) -> String {
+        let overview = Overview::collect(&mut self.client, 0..1, GREETING_TIME);
+        describe_earlier_release(&overview, nodes).unwrap_or(format!("{}{guess}", self.status.describe_absent(nodes)))
     }
 
     /// Changes all shards. Returns one that is not complete in time.
@@ -438,7 +449,7 @@ impl Change {
             let why = if absent.is_empty() {
                 "a shard has no leader, or a new voter is catching up; see `plimsoll status`".to_owned()
             } else {
-                format!("{}; a new disk needs `join = true`", self.status.describe_absent(absent))
+                self.describe_absent(absent, "; a new disk needs `join = true`")
             };
             let seconds = self.until.saturating_duration_since(now).as_secs();
             print_error(&format!("waiting up to {seconds} s more, as set by --within: {why}"));
