@@ -94,6 +94,14 @@ pub(crate) const TAKEOVER_SUBMITS_SESSION: u64 = 0x7a6b_0001;
 #[cfg(feature = "client")]
 pub(crate) const TAKEOVER_OWNED_SESSION: u64 = 0x7a6b_0006;
 
+/// The session with which a takeover reads the log.
+#[cfg(feature = "client")]
+pub(crate) const TAKEOVER_REPLAY_SESSION: u64 = 0x7a6b_0007;
+
+/// The session with which the library of 0.1.3 reads the log. Nothing else in a hello tells the two libraries apart.
+#[cfg(feature = "node")]
+pub(crate) const EARLIER_REPLAY_SESSION: u64 = 0x7a6b_0003;
+
 /// The session of bundles. A leader gives the entry of a submit with this session its `FLAG_BUNDLE`.
 pub(crate) const BUNDLE_SESSION: u64 = u64::from_le_bytes(*b"\0PLBUNDL");
 

@@ -89,7 +89,7 @@ problems! {
 
     PossibleLoss Warning "possible_loss" "has found that a majority of the voters started with holes in their logs, so the newest records may be lost. Check that your last acknowledged record can be read. This warning ends after a day, or when the node restarts"
     TablesDiffer Warning "tables_differ" "has an engine whose tables differ from another engine's, and no majority says which are right. Its checkpoints may be withheld from its peers. Examine the tables, and run `plimsoll resync --node WRONG --from RIGHT`"
-    EngineRefused Warning "engine_refused" "has an engine whose library is older than the cluster's level, so it neither leads nor confirms reads. Rebuild the engine with the library of the node's release, and restart it"
+    EngineRefused Warning "engine_refused" "has refused an engine whose library is older than the cluster's level. Rebuild the engine with the library of the node's release, and restart it"
     EngineHalted Warning "engine_halted" "has an engine that `plimsoll resync` has halted, and its log drops nothing meanwhile. Wait for that command, or end it"
     Awaited Warning "awaited" "must answer before a node with a hole in its log goes on. Start or connect it. If it is gone for good and is no voter, delete its [[member]] table on the waiting node, and run `plimsoll reload` there. A voter must first leave by `plimsoll members remove`, which needs a leader; without one, restore a surviving disk"
     Unreachable Warning "unreachable" "does not answer"

@@ -29,6 +29,11 @@ pub trait LaneHost {
         false
     }
 
+    /// Returns whether the last engine that wanted to attach was refused because of its library.
+    fn has_refused_engine(&self) -> bool {
+        false
+    }
+
     /// Returns the peers that the preferred link is not used for.
     fn fallback(&self) -> LinkFallback;
 

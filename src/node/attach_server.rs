@@ -25,17 +25,17 @@ use rustix::net::{
 
 use super::roster::Roster;
 use super::settings::encode_settings;
-use super::store::founding::SharedFounding;
-use super::store::identity::DataDir;
+use super::store::identity::{DataDir, SharedPeerRecords};
 use crate::config::Config;
-use crate::limits::ATTACHMENTS_MAX;
+use crate::lane::EngineEvent;
+use crate::limits::{ATTACHMENTS_MAX, EARLIER_REPLAY_SESSION, TAKEOVER_REPLAY_SESSION};
 use crate::logging::{Level, log};
 use crate::os::affinity::parse_list;
 use crate::os::fork;
 use crate::ring::attach::AttachPoint;
 use crate::ring::transport::{AttachGuard, AttachQueue, RingUser};
 use crate::ring::{LaneEnd, RingSizes, shared};
-use crate::types::{LaneId, StoreId};
+use crate::types::{ClusterLevel, LaneId, StoreId};
 use crate::wire::attach::{AttachHello, AttachRejection, DIRECTORY_QUESTION, HELLO_BYTES, NodeGreeting, encode_reply};
 use crate::wire::node_settings::SETTINGS_QUESTION;
 
@@ -124,7 +124,7 @@ impl AttachListener {
         let stop = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         let attach_loop = AttachLoop {
             attach_point,
-            founding: data_dir.peers.founding.clone(),
+            shared: data_dir.peers.clone(),
             store: data_dir.store,
             roster: Arc::clone(roster),
             uids: self.uids,
@@ -158,7 +158,7 @@ impl Drop for AttachServer {
 
 struct AttachLoop {
     attach_point: AttachPoint,
-    founding: SharedFounding,
+    shared: SharedPeerRecords,
     store: StoreId,
     roster: Arc<Roster>,
     uids: Vec<u32>,
@@ -310,8 +310,8 @@ impl AttachLoop {
         let guard = Arc::new(OnceLock::new());
         self.connections[at].guard = Some(Arc::clone(&guard));
         let attach_point = self.attach_point.clone();
-        let greeting = NodeGreeting::new(self.founding.origin().settled().founding);
-        let attach = move || match attach_engine(&attach_point, greeting, process, &socket, &packet[..len_bytes]) {
+        let shared = self.shared.clone();
+        let attach = move || match attach_engine(&attach_point, &shared, process, &socket, &packet[..len_bytes]) {
             // If the engine has closed its socket meanwhile, this drops the last reference and detaches it.
             Ok(attached) => drop(guard.set(attached)),
             Err(rejection) => reject(&socket, rejection),
@@ -330,7 +330,7 @@ fn reject(socket: &OwnedFd, rejection: AttachRejection) {
 /// Handles a hello: creates the rings and sends them to the engine.
 fn attach_engine(
     attach_point: &AttachPoint,
-    greeting: NodeGreeting,
+    shared: &SharedPeerRecords,
     process: UnixCredentials,
     socket: &OwnedFd,
     packet: &[u8],
@@ -339,6 +339,8 @@ fn attach_engine(
     if hello.cluster != attach_point.cluster() {
         return Err(AttachRejection::Cluster { found: attach_point.cluster() });
     }
+    check_library(shared, hello.session)?;
+    let greeting = NodeGreeting::new(shared.founding.origin().settled().founding);
     let size = |bytes: u64| usize::try_from(bytes).unwrap_or(0);
     let sizes = RingSizes { submit_bytes: size(hello.submit_bytes), completion_bytes: size(hello.completion_bytes) };
     let lock = attach_point.lock_session(hello.shard, hello.session, sizes)?;
@@ -360,6 +362,20 @@ fn attach_engine(
     send_welcome(socket, greeting, checkpoints.as_encoded_bytes(), &descriptors)
         .map_err(|error| failed("the socket", error))?;
     Ok(guard)
+}
+
+/// Keeps a takeover of the last release from the log, once the level has risen. The takeover then fails at its start,
+/// whereas it would ignore a refused lease.
+fn check_library(shared: &SharedPeerRecords, session: u64) -> Result<(), AttachRejection> {
+    if session == TAKEOVER_REPLAY_SESSION {
+        shared.has_refused_engine.store(false);
+    } else if session == EARLIER_REPLAY_SESSION && shared.founding.level().cluster == ClusterLevel::Own {
+        if !shared.has_refused_engine.swap(true) {
+            log(Level::Error, format_args!("{}", EngineEvent::Refused));
+        }
+        return Err(AttachRejection::Version);
+    }
+    Ok(())
 }
 
 fn send_welcome(

@@ -53,6 +53,10 @@ impl LaneHost for NodeHost {
         self.peers.is_directory_lost.load()
     }
 
+    fn has_refused_engine(&self) -> bool {
+        self.peers.has_refused_engine.load()
+    }
+
     fn fallback(&self) -> LinkFallback {
         self.fallback.load()
     }

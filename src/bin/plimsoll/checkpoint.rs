@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use plimsoll::client::CheckpointRequestError;
 use plimsoll::client::overview::Overview;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::{EngineState, NodeId};
@@ -34,7 +35,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         match client.save_checkpoint(node, Duration::from_secs(arguments.within)) {
             Ok(()) => print_line(&format!("node {node} has saved a checkpoint in {:.1?}", begun.elapsed())),
             Err(error) => {
-                print_error(&error.to_string());
+                let refusal = match error {
+                    CheckpointRequestError::NoEngine(_) => {
+                        describe_refusal(&Overview::collect(&mut client, 0..1, options.deadline), [node])
+                    }
+                    _ => None,
+                };
+                print_error(&refusal.unwrap_or(error.to_string()));
                 result = CommandResult::Failed;
             }
         }
@@ -45,14 +52,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
 /// Returns the nodes that may have an engine. The leading engine comes last, because its `save` may delay commits.
 fn nodes_with_engines(overview: &Overview) -> Result<Vec<NodeId>, CommandError> {
     let engines = overview.engines();
-    if engines.values().all(|state| *state == EngineState::Absent) {
-        return Err(CommandError::new("no node reports a running engine; start an engine, or see `plimsoll status`"));
-    }
     let all = overview.nodes.iter().map(|answers| answers.node);
+    if engines.values().all(|state| *state == EngineState::Absent) {
+        let absence = "no node reports a running engine; start an engine, or see `plimsoll status`";
+        return Err(CommandError::new(describe_refusal(overview, all).as_deref().unwrap_or(absence)));
+    }
     let (absent, mut nodes): (Vec<_>, Vec<_>) = all.partition(|node| engines.get(node) == Some(&EngineState::Absent));
     for node in absent {
-        print_line(&format!("node {node} has no engine, and is left out"));
+        print_line(
+            &describe_refusal(overview, [node]).unwrap_or(format!("node {node} has no engine, and is left out")),
+        );
     }
     nodes.sort_by_key(|node| engines.get(node) == Some(&EngineState::Leading));
     Ok(nodes)
+}
+
+/// Names those of `nodes` that have refused their engine because of its library.
+fn describe_refusal(overview: &Overview, nodes: impl IntoIterator<Item = NodeId>) -> Option<String> {
+    crate::status::describe_problem(overview, "engine_refused", nodes.into_iter().collect())
 }

@@ -133,7 +133,7 @@ fn engine_as_json(engine: &EngineActivity) -> serde_json::Value {
     let [p50, p99, p999] = engine.safe.map(seconds);
     json!({
         "node": engine.node.0, "state": engine.state.name(), "has_diverged": engine.has_diverged,
-        "address": engine.address, "transactions_per_s": engine.transactions_per_s,
+        "is_refused": engine.is_refused, "address": engine.address, "transactions_per_s": engine.transactions_per_s,
         "safe_p50_s": p50, "safe_p99_s": p99, "safe_p999_s": p999, "lag_s": seconds(engine.lag),
         "checkpoint_age_s": seconds(engine.checkpoint_age),
         "checkpoint_duration_s": seconds(engine.checkpoint_duration),

@@ -69,7 +69,7 @@ pub(crate) enum NodeTarget {
 pub(super) enum RingPurpose {
     Submits = TAKEOVER_SUBMITS_SESSION,
     Leadership = 0x7a6b_0002,
-    Replay = 0x7a6b_0003,
+    Replay = crate::limits::TAKEOVER_REPLAY_SESSION,
     /// The last thread of a killed process frees its memory before it closes its sockets. So there are two lifelines,
     /// each with a thread of its own.
     FirstLifeline = 0x7a6b_0004,

@@ -71,7 +71,7 @@ impl Shard {
         }
         report.note(Symptom::HoldsWayBack, cx.level.is_held);
         report.note(Symptom::HasEarlierEngine, cx.level.has_earlier_engine);
-        report.note(Symptom::EngineRefused, cx.engines.refused.is_some());
+        report.note(Symptom::EngineRefused, cx.engines.refused.is_some() || cx.host().has_refused_engine());
         report.note(Symptom::HasBundles, cx.has_bundles());
         report.note(Symptom::HoldsState, cx.log.shard(self.id).holds_state());
         report.note(Symptom::AcceptsShrinks, true);

@@ -88,6 +88,8 @@ pub(crate) struct SharedPeerRecords {
     pub(crate) founding: SharedFounding,
     /// Whether this node's own directory has vanished.
     pub(crate) is_directory_lost: Arc<AtomicCell<bool>>,
+    /// Whether the last engine that wanted to attach was refused because of its library.
+    pub(crate) has_refused_engine: Arc<AtomicCell<bool>>,
     /// Number of this node's lanes that have lost their log.
     pub(crate) lost_logs: Arc<AtomicU64>,
 }

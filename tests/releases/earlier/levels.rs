@@ -270,18 +270,32 @@ fn upgrade_with_engines(options: &ClusterOptions, answers_per_restart: usize) {
     }
 
     tellers.pop();
-    let refused = ReleaseEngine::teller(&run.cluster, last, &[ENDLESS]);
-    let mut status = command_on(today(), &run.cluster, last, "status --json");
-    wait_for("the refusal", || String::from_utf8_lossy(&status.output().unwrap().stdout).contains("engine_refused"));
-    // The refused engine is the only one meanwhile.
-    tellers.clear();
-    wait_for("no engine leads", || String::from_utf8_lossy(&status.output().unwrap().stdout).contains("no_engine\""));
-    let successor = Teller::attach(&run.cluster, NodeId(1));
+    assert_engine_is_refused(&run.cluster, tellers, transactions);
+}
+
+/// Starts an engine of the release beside node 3 of a cluster at today's level. `tellers` run beside the other nodes.
+fn assert_engine_is_refused(cluster: &Cluster, tellers: Vec<Teller>, transactions: u64) {
+    const REFUSAL: &str = "node 3 has refused an engine whose library is older than the cluster's level. Rebuild";
+    let mut refused = ReleaseEngine::teller(cluster, NodeId(3), &[ENDLESS]);
+    let end = wait_for_some("the end of the engine", || refused.process.try_wait().unwrap());
+    let printed = refused.printed();
+    assert!(end.code() == Some(1) && printed.contains("run the same build on both ends"), "{printed}");
+    assert_eq!(lines_after(&printed, "applied"), [""; 0]);
+    await_text(cluster, "status", "node 3 refused");
+    for command in ["status", "checkpoint", "checkpoint --node 3"] {
+        await_text(cluster, command, REFUSAL);
+    }
+    drop(tellers);
+    await_text(cluster, "status", "engines: node 1 absent, node 2 absent, node 3 refused");
+    await_text(cluster, "checkpoint", REFUSAL);
+
+    let successor = Teller::attach(cluster, NodeId(3));
     commit(&[&successor.takeover]);
     successor.takeover.confirm_read(PATIENCE).unwrap();
     assert_eq!(successor.count(), transactions + 1);
-    assert_eq!(lines_after(&refused.stop(), "answered"), [""; 0]);
-    await_new_level(&run.cluster);
+    let status = printed_by(cluster, "status");
+    assert!(!status.contains("refused"), "{status}");
+    await_new_level(cluster);
 }
 
 fn tune_for_engines(config: &mut Config) {

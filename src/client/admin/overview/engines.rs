@@ -21,6 +21,8 @@ pub struct EngineActivity {
     pub has_diverged: bool,
     /// Whether the engine's tables differ from other tables, and no majority says which are right.
     pub is_disputed: bool,
+    /// Whether the node has refused the engine, because its library is older than the cluster's level.
+    pub is_refused: bool,
     /// The address that the engine advertises.
     pub address: Option<String>,
     /// The transactions that the engine has applied in the last second.
@@ -38,9 +40,13 @@ pub struct EngineActivity {
 }
 
 impl EngineActivity {
-    /// Returns the name of the state, or `diverged`.
+    /// Returns the name of the state, `diverged` or `refused`.
     pub fn state_name(&self) -> &'static str {
-        if self.has_diverged && self.state == EngineState::Behind { "diverged" } else { self.state.name() }
+        match self.state {
+            EngineState::Behind if self.has_diverged => "diverged",
+            EngineState::Absent if self.is_refused => "refused",
+            state => state.name(),
+        }
     }
 }
 
@@ -106,6 +112,7 @@ impl Overview {
             state,
             has_diverged: report.diverged.contains(node),
             is_disputed: report.has(Symptom::TablesDiffer),
+            is_refused: report.has(Symptom::EngineRefused),
             address: address.text(),
             transactions_per_s: figures.lag.get().map(|_| figures.transactions_per_s),
             safe: figures.safe.map(ReportedTime::get),
