@@ -1,4 +1,4 @@
-//! The incarnation that a lane sends to its peers.
+//! The incarnation that a lane sends to its peers, and the level of its greetings.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::mpsc::channel;
@@ -26,9 +26,8 @@ impl PeerTransport for SentNumbers {
     }
 }
 
-#[test]
-fn incarnation_is_sent_when_it_rises_or_a_peer_connects() {
-    let registry = LanePeerRegistry {
+fn registry() -> LanePeerRegistry {
+    LanePeerRegistry {
         records: SharedPeerRecords::default(),
         event_sender: channel().0,
         run: 7,
@@ -38,7 +37,22 @@ fn incarnation_is_sent_when_it_rises_or_a_peer_connects() {
         rejected: Rc::default(),
         is_newly_rejected: Cell::default(),
         lifelines: Lifelines::default(),
-    };
+    }
+}
+
+#[test]
+fn greetings_use_the_new_level_only_after_the_rise() {
+    let registry = registry();
+    let founding = &registry.records.founding;
+    founding.update(&registry.event_sender, |state| state.saved.concluded_level = ClusterLevel::Own);
+    assert_eq!(registry.level(), ClusterLevel::Last);
+    founding.update(&registry.event_sender, |state| state.saved.level.rise_to(ClusterLevel::Own));
+    assert_eq!(registry.level(), ClusterLevel::Own);
+}
+
+#[test]
+fn incarnation_is_sent_when_it_rises_or_a_peer_connects() {
+    let registry = registry();
     let connect = |peer| registry.connected(NodeId(peer), StoreId(2), Extensions::CLIENT);
     let announce = |number| {
         let mut link = SentNumbers::default();

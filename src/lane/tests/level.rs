@@ -4,7 +4,9 @@ use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::identity::FoundingState;
 use crate::types::ClusterLevel::{self, Last, Own};
+use crate::types::NodeSet;
 use crate::wire::client::{LeaseReport, LeaseRequest, Symptom};
+use crate::wire::hello::Versions;
 
 fn change(trio: &mut Trio, node: usize, change: impl FnMut(&mut FoundingState)) {
     trio.lanes[node].context.with_founding(change);
@@ -36,6 +38,41 @@ fn hold_on_any_member_keeps_the_last_level() {
         change(&mut trio, holder, |state| state.saved.level.is_held = false);
         assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
     }
+}
+
+#[test]
+fn hold_on_a_learner_keeps_the_last_level() {
+    let mut trio = Trio::held_by(2);
+    let voters = NodeSet::from_iter([NodeId(1), NodeId(2)]);
+    let learners = NodeSet::from_iter([NodeId(3)]);
+    trio.request(&Request::SetMembers { request: 1, shard: ShardId(0), voters, learners }, &[]);
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+    assert_eq!(trio.lanes[0].shards[0].raft.members().voters, voters);
+}
+
+#[test]
+fn agreement_of_a_peer_ends_with_its_connection() {
+    let mut trio = Trio::held_by(0);
+    trio.run_for(2 * TIMEOUT);
+    trio.isolate(2);
+    trio.lanes[0].link_mut().frames.ended.push(NodeId(3));
+    trio.turn();
+    change(&mut trio, 0, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+}
+
+#[test]
+fn peer_of_the_last_release_gets_no_note_and_keeps_the_level_until_it_is_upgraded() {
+    let mut trio = Trio::held_by(0);
+    let earlier = Versions { wire_max: Last as u8, ..Versions::OWN };
+    change(&mut trio, 0, |state| state.connected(NodeId(3), earlier));
+    change(&mut trio, 0, |state| state.saved.level.is_held = false);
+    trio.arrivals.clear();
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
+    let notes_to = |to: usize| trio.arrivals.iter().any(|it| it.from == 0 && it.to == to && it.is_level_note);
+    assert!(notes_to(1) && !notes_to(2));
+    change(&mut trio, 0, |state| state.connected(NodeId(3), Versions::OWN));
+    assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
 }
 
 #[test]
@@ -80,6 +117,16 @@ fn engine_of_the_last_release_keeps_the_level_and_is_refused_after_the_rise() {
     trio.turn();
     let reply = trio.take_replies().remove(0);
     assert!(matches!(decode_replies(&reply).unwrap().next(), Some(Reply::Outcome { outcome: Outcome::Forbidden, .. })));
+}
+
+#[test]
+fn engine_of_the_last_release_cannot_be_forgotten_between_two_renewals() {
+    let mut trio = Trio::held_by(2);
+    trio.serve_engines();
+    assert!(is_granted(&mut trio, 1, 0));
+    change(&mut trio, 0, |state| state.saved.level.has_earlier_engine = false);
+    change(&mut trio, 2, |state| state.saved.level.is_held = false);
+    assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
 }
 
 #[test]

@@ -62,6 +62,7 @@ pub(super) struct Arrival {
     pub(super) len_bytes: usize,
     /// Empty for a heartbeat of the lane.
     pub(super) messages: Vec<(ShardId, Message)>,
+    pub(super) is_level_note: bool,
 }
 
 /// Node 0 leads all shards at first.
@@ -182,7 +183,8 @@ impl Trio {
                 {
                     let decoded = wire::peer::decode(&bytes).into_iter().flatten();
                     let messages = decoded.map(|(shard, message, _)| (shard, message)).collect();
-                    self.arrivals.push(Arrival { from, to, len_bytes: bytes.len(), messages });
+                    let is_level_note = wire::level::LevelNote::decode(&bytes).is_ok();
+                    self.arrivals.push(Arrival { from, to, len_bytes: bytes.len(), messages, is_level_note });
                     self.lanes[to].link_mut().frames.inbox.push_back((id(from), bytes));
                 }
             }

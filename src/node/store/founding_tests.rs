@@ -110,6 +110,19 @@ fn engine_of_the_last_release_is_remembered_until_another_attaches_or_its_file_i
 }
 
 #[test]
+fn file_of_a_hold_counts_while_the_node_runs_and_only_at_the_last_level() {
+    let (_directory, config) = empty_directory();
+    let founding = load(&config);
+    holds::create(&config.data_dir, holds::OPERATOR_HOLD).unwrap();
+    founding.reread_holds(&config.data_dir);
+    assert!(founding.level().is_held);
+    assert!(founding.lock().state.saved.level.rise_to(ClusterLevel::Own));
+    save(&founding, &config);
+    founding.reread_holds(&config.data_dir);
+    assert_eq!([founding, load(&config)].map(|it| it.level().is_held), [false; 2]);
+}
+
+#[test]
 fn restored_node_awaits_the_library_of_its_engine() {
     for (has_streams, stated) in [(true, ClusterLevel::Last), (false, ClusterLevel::Own)] {
         let (_directory, mut config) = empty_directory();
