@@ -111,9 +111,8 @@ pub use self::repair::decay;
 pub(crate) use self::repair::in_place::OVERDUE_TICKS;
 use self::repair::in_place::REPAIR_READ;
 use self::repair::window::REPAIR_WRITE;
-pub(crate) use self::shards::chain::ChainMeans;
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
-pub(crate) use self::shards::chain::ChainSearch;
+pub(crate) use self::shards::chain::{ChainMeans, ChainSearch};
 use self::shards::memory_extent::MemoryExtent;
 pub(crate) use self::shards::sketch::{DoubtfulStarts, LogSketch};
 use self::shards::{ShardLog, Shards};
