@@ -96,7 +96,6 @@ use self::keeper::view::SpaceView;
 pub use self::metrics::LogMetrics;
 pub use self::open::error::{Gap, OpenError};
 use self::open::recovery;
-pub(crate) use self::open::recovery::LogStart;
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::open::salvage;
 pub use self::open::verify;
@@ -153,15 +152,16 @@ impl<D: Disk> Log<D> {
     /// # Panics
     /// If the pool has fewer free chunks than [`POOL_CHUNKS_MIN`], or the disk's sizes are out of bounds.
     pub fn open(disk: D, pool: BufferPool, options: LogOptions) -> Result<(Log<D>, Vec<RecoveredShard>), OpenError> {
-        Log::open_as(disk, pool, options, LogStart::default())
+        Log::open_as(disk, pool, options, false, ClosingMark::default())
     }
 
-    /// Like [`Log::open`]. A log with peers also opens with damage that it can repair with their help.
+    /// Like [`Log::open`]. With `has_peers`, the log also opens with damage that it can repair with their help.
     pub(crate) fn open_as(
         mut disk: D,
         pool: BufferPool,
         options: LogOptions,
-        start: LogStart<'_>,
+        has_peers: bool,
+        closed: ClosingMark,
     ) -> Result<(Log<D>, Vec<RecoveredShard>), OpenError> {
         let block = disk.block_bytes();
         assert!(block.is_power_of_two() && (batch::BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block));
@@ -169,14 +169,14 @@ impl<D: Disk> Log<D> {
         assert!(size <= SEGMENT_BYTES_MAX && size.is_multiple_of(BLOCK_BYTES_MAX as u64), "segment of {size} bytes");
         assert!(pool.available() >= POOL_CHUNKS_MIN, "a log needs {POOL_CHUNKS_MIN} free chunks");
 
-        let mut recovered = recovery::recover_all(&mut disk, &pool, &options, start)?;
+        let mut recovered = recovery::recover_all(&mut disk, &pool, &options, has_peers, closed)?;
         let proof = recovery::sync(&mut disk, recovered.sequence)?;
         let recovered_shards = recovered.shards.logs.iter().map(|log| recovery::recovered_shard(log, &proof)).collect();
 
         let reader = EntryReader::new((pool.chunk_count() / 4).max(1));
         let writer = BatchWriter::new(&disk, pool, &options, &mut recovered).map_err(OpenError::Disk)?;
         let mut log = Log {
-            repairer: Repairer::new(start.has_peers, &recovered, proof),
+            repairer: Repairer::new(has_peers, &recovered, proof),
             shards: recovered.shards,
             keeper: SpaceKeeper::new(writer.head()),
             writer,

@@ -36,7 +36,7 @@ use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
 use crate::limits::CLIENTS_MAX;
 use crate::link::tcp::{self, ConnectionSource, TcpClientTransport};
-use crate::log::{DoubtfulStarts, Log, LogOptions, LogStart, OpenError, RecoveredShard};
+use crate::log::{DoubtfulStarts, Log, LogOptions, OpenError, RecoveredShard};
 use crate::logging::{Level, log, log_info};
 use crate::metrics::{LaneMetrics, LaneMetricsWriter};
 use crate::os::clock::LaneClock;
@@ -222,7 +222,11 @@ impl LaneBuilder {
             log_info(format_args!("lane {}: {note}", self.lane));
         }
         let (reader, log_options) = (disk.reader(), log_options(&self.config, self.lane, self.segments_max));
-        let mut log = self.open_log(disk, &pool, log_options.clone(), &reactor)?;
+        let has_peers = self.config.members.len() > 1;
+        let closed = closing::read_mark(&self.config.data_dir, self.lane);
+        let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
+        super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
+        self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
         super::store::charters::complete(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
@@ -259,29 +263,19 @@ impl LaneBuilder {
         Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer))
     }
 
-    /// Opens the log with its journal.
-    fn open_log(
+    fn open_journal(
         &self,
-        disk: disk::FileDisk,
-        pool: &BufferPool,
-        options: LogOptions,
+        (opened, shards): &mut (Log<disk::FileDisk>, Vec<RecoveredShard>),
         reactor: &Reactor,
-    ) -> Result<(Log<disk::FileDisk>, Vec<RecoveredShard>), StartError> {
-        let failed = |error| StartError::Log { lane: self.lane, error };
-        let paths = super::store::journal::files(&self.config.data_dir, self.lane);
-        let (files, copies) = disk::JournalFiles::open(paths).map_err(|error| failed(OpenError::Disk(error)))?;
-        let copies = copies.each_ref().map(Vec::as_slice);
-        let closed = closing::read_mark(&self.config.data_dir, self.lane);
-        let start = LogStart { has_peers: self.config.members.len() > 1, closed, journal: Some(copies) };
-        let (mut opened, mut shards) = Log::open_as(disk, pool.clone(), options, start).map_err(failed)?;
-        super::store::bundles::check_log(&self.config, self.lane, &mut opened)?;
-        opened.disk_mut().keep_journal(files, reactor).map_err(|error| failed(OpenError::Disk(error)))?;
-        opened.open_journal(copies, &mut shards);
-        if opened.doubtful_term().is_some() {
-            let what = "the log may have lost its end and has no journal, so the node takes its votes from its peers";
+    ) -> Result<(), crate::io::DiskError> {
+        let (files, copies) = disk::JournalFiles::open(super::store::journal::files(&self.config.data_dir, self.lane))?;
+        opened.disk_mut().keep_journal(files, reactor)?;
+        let covered = opened.open_journal(copies.each_ref().map(Vec::as_slice), shards);
+        if covered < shards.len() && opened.describe_hole().is_some() {
+            let what = "the log has a hole and no journal, so the node takes lost votes and terms from its peers";
             log(Level::Warning, format_args!("lane {}: {what}", self.lane));
         }
-        Ok((opened, shards))
+        Ok(())
     }
 
     /// Runs the lane, and the node's chores between its turns.

@@ -4,6 +4,7 @@
 //! The drill only prepares that situation, and ends early if a step does not come about. The oracle checks safety.
 
 use super::failover::SHARD;
+use super::journal::JournalCopies;
 use super::net::node_id;
 use super::plan::{Fault, Plan};
 use super::sectors::LostPart;
@@ -40,7 +41,7 @@ impl Simulator {
         }
     }
 
-    /// The former only voter loses the growth from the middle of its log, and misplaces its journal.
+    /// The former only voter loses its journal, and the growth from the middle of its log.
     fn strike_founder(&mut self) -> Option<()> {
         self.set_voters(1)?;
         let growth = self.grow()?;
@@ -50,7 +51,7 @@ impl Simulator {
         self.start(0);
         self.run_for(3 * self.plan.election_ns);
         self.lose_growth(0, growth, LostPart::Batches)?;
-        self.env.borrow_mut().nodes[0].disk.journal.misplace();
+        self.env.borrow_mut().nodes[0].disk.journal = JournalCopies::default();
         self.split_off(0..1);
         Some(())
     }

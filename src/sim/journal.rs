@@ -1,13 +1,11 @@
-//! The two copies of a node's journal. A crash tears a write, and damage takes a part of one copy. Both copies can be
-//! misplaced. They return if the node refuses to start without them, and are lost otherwise.
+//! The two copies of a node's journal. A crash tears a write, and damage takes a part of one copy or all of both.
 
 use super::disk::SimDisk;
 use super::environment::Environment;
 use super::simulator::Simulator;
-use super::trace::TraceEvent;
 use crate::io::JournalWrite;
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::{Log, LogStart, OpenError, RecoveredShard};
+use crate::log::{Log, RecoveredShard};
 use crate::types::random::{Random, mix};
 
 /// Minimum length of a copy. It is small, so that snapshots are frequent.
@@ -17,12 +15,11 @@ const COPY_BYTES_MIN: usize = 6 * BLOCK_BYTES_MAX;
 const SECTOR_BYTES: usize = 512;
 
 /// The share of starts at which a run's nodes have lost both copies, in parts per million. A run draws one of these.
+/// An upgrade has the same effect.
 const LOSSES_PPM: [u32; 4] = [0, 0, 300_000, 1_000_000];
 
 /// The share of starts at which one copy is damaged, in parts per million.
 const DAMAGE_PPM: u32 = 300_000;
-
-type OpenedLog = (Log<SimDisk>, Vec<RecoveredShard>);
 
 #[derive(Clone)]
 pub(super) struct JournalCopies {
@@ -31,26 +28,16 @@ pub(super) struct JournalCopies {
     covers_all: bool,
     /// Whether both copies have had a write of such a journal. Every later start must then find that journal.
     is_established: bool,
-    /// Whether the next start finds neither copy.
-    is_misplaced: bool,
 }
 
 impl Default for JournalCopies {
     fn default() -> JournalCopies {
         let copies = [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]];
-        JournalCopies { copies, covers_all: false, is_established: false, is_misplaced: false }
+        JournalCopies { copies, covers_all: false, is_established: false }
     }
 }
 
 impl JournalCopies {
-    pub(super) fn is_established(&self) -> bool {
-        self.is_established
-    }
-
-    pub(super) fn misplace(&mut self) {
-        self.is_misplaced = true;
-    }
-
     fn write_copy(&mut self, copy: usize, offset: usize, bytes: &[u8]) {
         let held = &mut self.copies[copy];
         held.resize(held.len().max(offset + bytes.len()), 0);
@@ -86,7 +73,7 @@ impl Environment {
         let journal = &mut self.nodes[node].disk.journal;
         let is_mirrored = journal.copies[0] == journal.copies[1];
         if self.random.chance(losses_ppm) && !self.plan.is_charter_run {
-            journal.misplace();
+            *journal = JournalCopies::default();
         } else if self.plan.loses_sectors && is_mirrored && self.random.chance(DAMAGE_PPM) {
             let copy = &mut journal.copies[self.random.below(2) as usize];
             let first = self.random.below((copy.len() / BLOCK_BYTES_MAX) as u64) as usize * BLOCK_BYTES_MAX;
@@ -97,37 +84,15 @@ impl Environment {
 }
 
 impl Simulator {
-    /// Opens the log of a node that starts, with its journal.
-    pub(super) fn open_log(&self, node: usize) -> Result<OpenedLog, OpenError> {
+    /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it.
+    pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
         self.env.borrow_mut().damage_journal(node);
-        let mut journal = self.env.borrow().nodes[node].disk.journal.clone();
-        if std::mem::take(&mut journal.is_misplaced) {
-            if let Ok(opened) = self.open_with(node, JournalCopies::default()) {
-                return Ok(opened);
-            }
-            self.env.borrow_mut().record_event(node, TraceEvent::Stopped { why: "it gets its journal back" });
-        }
-        self.open_with(node, journal)
-    }
-
-    /// Opens a log with this journal. Checks that no crash and no damage to one copy has voided the journal.
-    fn open_with(&self, node: usize, journal: JournalCopies) -> Result<OpenedLog, OpenError> {
-        let copies = journal.copies.each_ref().map(Vec::as_slice);
-        let closed = self.env.borrow().nodes[node].disk.closed;
-        let start = LogStart { has_peers: self.plan.nodes > 1, closed, journal: Some(copies) };
-        let disk = SimDisk { env: self.env.clone(), node };
-        self.env.borrow_mut().nodes[node].disk.set_opening(true);
-        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), start);
-        self.env.borrow_mut().nodes[node].disk.set_opening(false);
-        let (mut log, mut shards) = opened?;
-        self.env.borrow_mut().nodes[node].disk.cut_off(log.writer().durable_write());
-        let covered = log.open_journal(copies, &mut shards);
+        let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
+        let covered = log.open_journal(copies.each_ref().map(Vec::as_slice), shards);
         let env = &mut *self.env.borrow_mut();
-        if journal.is_established && covered < shards.len() {
+        env.nodes[node].disk.journal.covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));
+        if is_established && covered < shards.len() {
             env.oracle.fail(format!("node {} has lost its journal, although one copy is whole", node + 1));
         }
-        let covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));
-        env.nodes[node].disk.journal = JournalCopies { covers_all, ..journal };
-        Ok((log, shards))
     }
 }

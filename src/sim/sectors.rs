@@ -372,6 +372,16 @@ impl Simulator {
         true
     }
 
+    /// Returns whether a node without a journal has lost an entry that no node has, and so stays unlinked.
+    pub(super) fn has_unknown_loss(&self, env: &Environment) -> bool {
+        let mut lanes = self.lanes.iter().zip(&env.nodes).filter_map(|(lane, node)| Some((lane.as_ref()?, node)));
+        lanes.any(|(lane, node)| {
+            let is_stuck = |shard: ShardId| lane.log().shard(shard).is_unlinked() && !lane.log().is_journaled(shard);
+            let has_copy = |item: StoredItem| (0..self.plan.nodes).any(|other| self.has_whole(env, other, item));
+            node.disk.hit_items().any(|item @ (shard, id)| id.is_some() && is_stuck(shard) && !has_copy(item))
+        })
+    }
+
     /// Returns whether the floor of a node lies after an entry without a copy. No node can tell whether that entry was
     /// committed, so their shard may get no leader that commits.
     pub(super) fn is_floor_beyond_last_copy(&self, env: &Environment) -> bool {
@@ -391,10 +401,8 @@ impl Simulator {
         let disk = &env.nodes[node].disk;
         // A hole with the only copy of an entry soon stops a cluster with many holes.
         let may_be_last = part == LostPart::End || !self.plan.aims_at_damage() || self.plan.seed.is_multiple_of(4);
-        // A node with a hole and without a journal would never start again.
-        let may_start = disk.journal.is_established() || part == LostPart::End && !disk.has_losses();
         let may_lose = |item: &StoredItem| self.may_lose(env, node, *item, may_be_last);
-        may_start && !disk.corrupted && disk.sectors.items_in(place).iter().all(may_lose)
+        !disk.corrupted && disk.sectors.items_in(place).iter().all(may_lose)
     }
 
     /// Returns whether every committed entry keeps a whole copy, or a base, if this node's disk is lost.

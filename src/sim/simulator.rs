@@ -273,8 +273,10 @@ impl Simulator {
             }
         }
         env.oracle.branches |= lane.survey_branches();
-        let is_below_floor = env.oracle.branches >> SurveyBranch::BelowFloor as u8 & 1 == 1;
-        if env.calm && is_below_floor && self.is_floor_beyond_last_copy(env) {
+        let has_taken = |branch: SurveyBranch| env.calm && env.oracle.branches >> branch as u8 & 1 == 1;
+        if has_taken(SurveyBranch::AnswersInsufficient) && self.has_unknown_loss(env)
+            || has_taken(SurveyBranch::BelowFloor) && self.is_floor_beyond_last_copy(env)
+        {
             env.oracle.excuse_stalls();
         }
         // That check needs the logs of all shards.
@@ -334,12 +336,19 @@ impl Simulator {
         state.number += u32::from(state.backup_number.is_none_or(|first| state.number < first));
         state.number_at_start = state.number;
         let generation = state.generation;
+        let closed = state.disk.closed;
+        state.disk.set_opening(true);
         env.load_founding(node);
         env.record_event(node, TraceEvent::Started { generation });
         drop(env);
 
-        match self.open_log(node) {
+        let disk = SimDisk { env: self.env.clone(), node };
+        let opened = Log::open_as(disk, self.pools[node].clone(), self.log_options(node), self.plan.nodes > 1, closed);
+        self.env.borrow_mut().nodes[node].disk.set_opening(false);
+        match opened {
             Ok(mut opened) => {
+                self.env.borrow_mut().nodes[node].disk.cut_off(opened.0.writer().durable_write());
+                self.open_journal(node, &mut opened.0, &mut opened.1);
                 if let Some(term) = opened.0.doubtful_term() {
                     let starts = &mut self.env.borrow_mut().nodes[node].doubtful_starts;
                     *starts = starts.next(term);

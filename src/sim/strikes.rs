@@ -8,6 +8,7 @@
 //!   members, and the node with the last copy is cut off instead.
 
 use super::environment::{Environment, SimEvent};
+use super::journal::JournalCopies;
 use super::net::node_id;
 use super::oracle::CommittedEntry;
 use super::plan::Fault;
@@ -140,7 +141,7 @@ impl Simulator {
         if place.is_some_and(|place| self.restart_without(voter, place, LostPart::End)) {
             self.env.borrow_mut().oracle.counts.lost_votes += 1;
             if is_omitted && !self.plan.seed.is_multiple_of(8) {
-                self.env.borrow_mut().nodes[voter].disk.journal.misplace();
+                self.env.borrow_mut().nodes[voter].disk.journal = JournalCopies::default();
             }
             self.keep_away(candidate);
         }

@@ -165,68 +165,20 @@ fn crashed_nodes_with_a_lost_sector_each_all_end_whole() {
     lose_a_sector_each(&mut cluster, &mut ledger);
 }
 
-fn remove_journal(cluster: &Cluster, node: NodeId, copies: &[&str]) {
-    for copy in copies {
-        std::fs::remove_file(cluster.config(node).data_dir.join(format!("journal-0000-{copy}"))).unwrap();
-    }
-}
-
-fn stopped_term(cluster: &mut Cluster, node: NodeId) -> u64 {
-    stop_cleanly(cluster, node);
-    verify_directory(&cluster.config(node).data_dir).unwrap()[0].1.shards[0].vote.term.0
-}
-
 #[test]
-fn one_copy_of_the_journal_keeps_the_votes() {
-    let (mut cluster, mut ledger) = crashed_without_a_late_vote("lost-copies");
-    for node in cluster.ids() {
-        remove_journal(&cluster, node, &["a"]);
+fn one_copy_of_the_journal_keeps_the_votes_and_only_nodes_without_any_skip_terms() {
+    for (lost_copies, skips) in [(&["a"][..], false), (&["a", "b"], true)] {
+        let (mut cluster, mut ledger) = crashed_without_a_late_vote(&format!("lost-journals-{}", lost_copies.len()));
+        for node in cluster.ids() {
+            for copy in lost_copies {
+                std::fs::remove_file(cluster.config(node).data_dir.join(format!("journal-0000-{copy}"))).unwrap();
+            }
+        }
+        lose_a_sector_each(&mut cluster, &mut ledger);
+        stop_cleanly(&mut cluster, ONE);
+        let term = verify_directory(&cluster.config(ONE).data_dir).unwrap()[0].1.shards[0].vote.term;
+        assert_eq!(term.0 > 1 << 16, skips, "term {term} without the copies {lost_copies:?}");
     }
-    lose_a_sector_each(&mut cluster, &mut ledger);
-    assert!(stopped_term(&mut cluster, ONE) < 1 << 16);
-}
-
-#[test]
-fn nodes_without_a_journal_that_lose_their_ends_skip_terms() {
-    let (mut cluster, mut ledger) = filled("lost-journals", None);
-    for node in cluster.ids() {
-        stop_cleanly(&mut cluster, node);
-    }
-    for node in [ONE, NodeId(2)] {
-        remove_journal(&cluster, node, &["a", "b"]);
-        lose_end(&cluster, node);
-    }
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    check(&cluster, &mut ledger);
-    assert!(stopped_term(&mut cluster, ONE) > 1 << 16);
-}
-
-#[test]
-fn node_with_a_hole_and_no_journal_starts_only_once_the_hole_is_patched() {
-    let (mut cluster, mut ledger) = filled("hole-without-journal", None);
-    stop_cleanly(&mut cluster, ONE);
-    lose_entry(&cluster, ONE, 200);
-    let journal = cluster.config(ONE).data_dir.join("journal-0000-a");
-    let (facts, segment) = (std::fs::read(&journal).unwrap(), std::fs::read(place_of(&cluster, ONE)).unwrap());
-    remove_journal(&cluster, ONE, &["a", "b"]);
-    let refused = Command::new(binary()).args(["node", "--config"]).arg(cluster.config_path(ONE)).output().unwrap();
-    let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(
-        !refused.status.success() && message.contains("no journal") && message.contains("members replace"),
-        "{message}"
-    );
-    assert!(std::fs::read(place_of(&cluster, ONE)).unwrap() == segment, "the refused start has changed the log");
-
-    std::fs::write(&journal, facts).unwrap();
-    cluster.start(ONE).unwrap();
-    await_repair(&cluster, ONE, 0);
-    check(&cluster, &mut ledger);
-    stop_cleanly(&mut cluster, ONE);
-    remove_journal(&cluster, ONE, &["a", "b"]);
-    cluster.start(ONE).unwrap();
-    cluster.await_leaders().unwrap();
-    check(&cluster, &mut ledger);
 }
 
 #[test]

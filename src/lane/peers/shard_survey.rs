@@ -5,7 +5,8 @@
 //!   entries is usually enough.
 //! - A shard *in doubt* may have lost its last entries. It follows with a floor (`raft/recovery.rs`), which the answer
 //!   of a leader or of all other nodes lowers. The doubt ends when the log has reached the floor.
-//! - A shard without a journal may also have lost its vote, so it follows only after all answers.
+//! - A shard without a journal may also have lost its vote, so it follows only after all answers. It stays
+//!   unlinked while no peer has its lost entries.
 //!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
 //! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.

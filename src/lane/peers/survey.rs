@@ -234,10 +234,11 @@ impl Surveys {
             )));
         } else if count > 0 {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
-            "{count} shards stay out of their groups: the answers of the other nodes do not tell which entries the log \
-             has lost, or the log is full. If this lasts, back up this node. Replace it if the shards have leaders, and \
-             otherwise restore the best disk"
-        )));
+                "{count} shards stay out of their groups: the answers of the other nodes do not tell which entries the \
+                 log has lost, or the log is full. If this lasts, stop this node and save its records with `plimsoll \
+                 backup`. If the shards have leaders, start it with an empty data directory and `join = true`, and run \
+                 `plimsoll members replace`. Otherwise restore the best disk"
+            )));
         }
     }
 

@@ -20,7 +20,7 @@ fn trio_with_records() -> Trio {
     trio
 }
 
-pub(super) fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk)) {
+fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mut MemDisk)) {
     let old = trio.lanes[node].context.log.disk();
     let mut disk = MemDisk::with(old.image.clone(), 512, SEGMENT_BYTES);
     disk.journal.clone_from(&old.journal);
@@ -28,21 +28,11 @@ pub(super) fn restart_with(trio: &mut Trio, node: usize, change: impl FnOnce(&mu
     trio.restart(node, disk);
 }
 
-pub(super) fn lose_first_record(disk: &mut MemDisk) {
+fn lose_first_record(disk: &mut MemDisk) {
     disk.image.erase_sector_with(b"needle");
 }
 
-/// Takes the log from the last record on, and leaves a mark that shows the loss.
-fn restart_without_end(trio: &mut Trio, node: usize) {
-    let old = &trio.lanes[node];
-    let closed = old.closing_mark();
-    let mut disk = MemDisk::with(old.context.log.disk().image.clone(), 512, SEGMENT_BYTES);
-    disk.image.erase_from(b"last");
-    trio.restart_after(node, disk, log::ClosingMark { sequence: closed.sequence + 1, ..closed });
-    assert!(is_in_doubt(trio, node));
-}
-
-pub(super) fn add_empty_journal(disk: &mut MemDisk) {
+fn add_empty_journal(disk: &mut MemDisk) {
     disk.journal = vec![0; 64 << 10];
 }
 
@@ -89,7 +79,7 @@ fn node_in_doubt_elects_no_leader_before_every_peer_has_answered() {
 #[test]
 fn answer_does_not_outlast_the_start_of_another_peer() {
     let mut trio = trio_with_records();
-    restart_without_end(&mut trio, 2);
+    restart_with(&mut trio, 2, lose_first_record);
     trio.cuts = vec![(2, 1)];
     trio.run_for(2 * TIMEOUT);
     assert_eq!(trio.lanes[2].shards[0].recovery.awaited(), NodeSet::from_iter([NodeId(2)]));
@@ -101,15 +91,29 @@ fn answer_does_not_outlast_the_start_of_another_peer() {
 }
 
 #[test]
-fn shard_whose_nodes_have_all_lost_a_committed_entry_serves() {
-    let mut trio = Trio::open(1, |_, _| log::ClosingMark::default());
+fn node_without_a_journal_waits_until_a_peer_has_its_lost_entry() {
+    let mut trio = trio_with_records();
+    trio.run_for(10 * TIMEOUT);
+    let whole = trio.lanes[2].context.log.disk().image.clone();
+    for node in 0..3 {
+        restart_with(&mut trio, node, lose_first_record);
+    }
+    trio.run_for(40 * TIMEOUT);
+    for lane in &trio.lanes {
+        assert!(lane.is_suspended(SHARD) && lane.shards[0].recovery.awaited().is_empty());
+    }
+    restart_with(&mut trio, 2, |disk| disk.image = whole);
+    trio.run_until(40 * TIMEOUT, |trio| trio.lanes.iter().all(|lane| lane.shards[0].raft.commit() > Index(4)));
+}
+
+#[test]
+fn shard_whose_nodes_have_all_lost_a_committed_entry_serves_with_its_journals() {
+    let mut trio = trio_with_records();
     for node in 0..3 {
         restart_with(&mut trio, node, add_empty_journal);
     }
-    let mut trio = trio.led_by_first();
-    commit_three_records(&mut trio);
     // An idle log writes its commit index.
-    trio.run_for(10 * TIMEOUT);
+    trio.run_for(20 * TIMEOUT);
     let committed = trio.lanes[0].shards[0].raft.commit();
     for node in 0..3 {
         restart_with(&mut trio, node, lose_first_record);
@@ -120,7 +124,7 @@ fn shard_whose_nodes_have_all_lost_a_committed_entry_serves() {
 #[test]
 fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
     let mut trio = trio_with_records();
-    restart_without_end(&mut trio, 2);
+    restart_with(&mut trio, 2, lose_first_record);
     let (voter, outsider) = (NodeId(2), NodeId(4));
     trio.cuts = vec![(2, 1), (2, 3)];
     trio.lanes[2].add_peer(outsider);

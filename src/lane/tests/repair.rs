@@ -3,8 +3,6 @@
 use alloc::sync::Arc;
 
 use super::peers::{THREE, TWO};
-#[cfg(feature = "node")]
-use super::recovery::{add_empty_journal, lose_first_record, restart_with};
 use super::trio::{TIMEOUT, Trio};
 use super::*;
 use crate::raft::Role;
@@ -164,13 +162,7 @@ fn lane_gives_up_its_streams_while_the_scan_of_another_lane_is_stuck() {
 fn stream_whose_survey_nobody_answers_counts_as_a_stuck_scan() {
     let disk = MemDisk::with(Bench::leader().disk().image.clone(), 512, SEGMENT_BYTES);
     let longer = log::ClosingMark { incarnation: 1, sequence: 100 };
-    let log = Log::open_as(
-        disk,
-        BufferPool::new(8),
-        log_options(1, 16),
-        log::LogStart { has_peers: true, closed: longer, journal: None },
-    )
-    .unwrap();
+    let log = Log::open_as(disk, BufferPool::new(8), log_options(1, 16), true, longer).unwrap();
     let mut bench = Bench::with_log(3, log, COMMIT_NOTICE);
     let table = Arc::new(WatermarkTable::new(2));
     bench.lane.serve_engine(Arc::clone(&table));
@@ -214,12 +206,9 @@ fn trio_with_a_hole_before_the_bases() -> (Trio, EntryId) {
         lane.context.log.adopt_base(shard, before, &record::encode_base(ClusterId(7), shard, before, &[]));
         lane.shards[0].raft.drop_through(before);
     }
-    // The node begins its journal while it is cut off, so that journal has no charter.
-    trio.isolate(2);
-    restart_with(&mut trio, 2, add_empty_journal);
-    trio.turn();
-    trio.cuts.clear();
-    restart_with(&mut trio, 2, lose_first_record);
+    let mut image = trio.lanes[2].context.log.disk().image.clone();
+    image.erase_sector_with(b"needle");
+    trio.restart(2, MemDisk::with(image, 512, SEGMENT_BYTES));
     (trio, before)
 }
 

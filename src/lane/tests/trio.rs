@@ -150,18 +150,11 @@ impl Trio {
         self.turn();
     }
 
-    /// Starts a node again after a crash, from this disk. It keeps a journal if the disk has one.
+    /// Starts a follower again after a crash, from this disk. It keeps a journal if the disk has one.
     #[cfg(feature = "node")]
     pub(super) fn restart(&mut self, node: usize, disk: MemDisk) {
-        self.restart_after(node, disk, log::ClosingMark::default());
-    }
-
-    /// Like [`Trio::restart`], for a log that has reached this mark.
-    #[cfg(feature = "node")]
-    pub(super) fn restart_after(&mut self, node: usize, disk: MemDisk, closed: log::ClosingMark) {
-        let prepare = |_, _: &mut FixedHost| closed;
-        let clients = if node == 0 { self.clients.clone() } else { MockClientTransport::default() };
-        self.lanes[node] = open((node, disk), self.shards, prepare, clients, &self.clock);
+        let prepare = |_, _: &mut FixedHost| log::ClosingMark::default();
+        self.lanes[node] = open((node, disk), self.shards, prepare, MockClientTransport::default(), &self.clock);
         for peer in (0..3).filter(|peer| *peer != node) {
             self.lanes[peer].link_mut().connecting.push(id(node));
         }
@@ -267,8 +260,7 @@ fn open(
     let peers: Vec<NodeId> = (0..3).filter(|other| *other != node).map(id).collect();
     let log_options = log::LogOptions { node: id(node), ..log_options(shards, 64) };
     let journal = disk.journal.clone();
-    let start = log::LogStart { has_peers: true, closed, journal: Some([&journal; 2]) };
-    let mut log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, start).unwrap();
+    let mut log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
     if !journal.is_empty() {
         log.0.open_journal([&journal; 2], &mut log.1);
     }

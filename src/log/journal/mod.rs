@@ -7,8 +7,8 @@
 //! The journal also has each shard's [charter](crate::types::Charter), by the same rule. The log itself does not, so
 //! its format stays.
 //!
-//! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard in doubt
-//! without a journal asks its peers, and stays uncovered meanwhile.
+//! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard with a hole
+//! and without a journal asks its peers, and stays uncovered meanwhile.
 
 mod facts;
 mod frames;
@@ -19,7 +19,6 @@ use self::facts::{JournalFact, ShardFacts, precedes};
 use self::frames::{FRAME_ALIGNMENT, FactsKind};
 use crate::io::JournalWrite;
 use crate::log::identity::LogIdentity;
-use crate::log::shards::chain::ChainMeans;
 use crate::log::shards::sketch::{LogSketch, TermMembers};
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
@@ -247,19 +246,6 @@ impl LogJournal {
             self.shards.fill(None);
         }
     }
-}
-
-/// Returns the first shard that has lost entries in a hole, and of which these copies of a journal know nothing. Such a
-/// shard would have to guess the terms and the members of its entries. Gives the shards their charters.
-pub(super) fn find_unknown_loss(copies: [&[u8]; 2], owner: &LogIdentity, shards: &mut Shards) -> Option<ShardId> {
-    let mut journal = LogJournal::new(*owner, 0);
-    journal.open(copies, shards);
-    let is_unknown = |position: &usize| {
-        shards.logs[*position].is_unlinked()
-            && !journal.covers(*position)
-            && shards.find_chain(*position, &[], ChainMeans::Loose).is_none()
-    };
-    (0..shards.logs.len()).find(is_unknown).map(|position| shards.logs[position].shard)
 }
 
 /// Returns the terms that these copies of a journal know of each shard, and gives the shards their charters.

@@ -35,7 +35,6 @@ use crate::log::events::RecoveredShard;
 use crate::log::format::batch::CIRCULAR_LOG;
 use crate::log::format::index::{IndexQueue, IndexTrust};
 use crate::log::identity::LogIdentity;
-use crate::log::journal;
 use crate::log::open::cases::EndKind;
 use crate::log::open::error::{Gap, OpenError};
 use crate::log::open::replay::{LogReplay, ReplayEnd, describe_end};
@@ -46,16 +45,6 @@ use crate::log::shards::memory_extent::LogPosition;
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
 use crate::types::{ClusterId, Durable, FlushProof, Index, Term, WriteSequence};
-
-/// The knowledge with which a node opens its log, beside the disk.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct LogStart<'a> {
-    /// Whether the log also opens with damage that it can repair with the help of peers.
-    pub(crate) has_peers: bool,
-    pub(crate) closed: ClosingMark,
-    /// The copies of the journal that the node is about to open. `None` if the log keeps no journal.
-    pub(crate) journal: Option<[&'a [u8]; 2]>,
-}
 
 pub(in crate::log) struct RecoveredLog {
     pub(in crate::log) shards: Shards,
@@ -96,18 +85,6 @@ impl RecoveredLog {
         };
         self.damaged.is_empty() && positions.all(is_whole)
     }
-
-    /// Returns an error if a hole has taken entries, and the journal does not tell which.
-    fn check_holes(&mut self, journal: Option<[&[u8]; 2]>, identity: &LogIdentity) -> Result<(), OpenError> {
-        let (Some(copies), Some(hole)) = (journal, self.shards.holes.first().cloned()) else { return Ok(()) };
-        let Some(shard) = journal::find_unknown_loss(copies, identity, &mut self.shards) else { return Ok(()) };
-        let what = format!(
-            "a hole has taken entries of shard {shard}, and the node has no journal that tells which. If the other \
-             members have leaders, give this node a new data directory with `plimsoll members replace`. Otherwise save \
-             its records with `plimsoll backup`"
-        );
-        Err(OpenError::Corrupt { segment: hole.start.segment.into(), offset: hole.start.offset.into(), what })
-    }
 }
 
 /// Recovers a log. Reads the segments whose indexes do not say where stored states are, and so gives them new indexes.
@@ -117,7 +94,8 @@ pub(in crate::log) fn recover_all<D: Disk>(
     disk: &mut D,
     pool: &BufferPool,
     options: &LogOptions,
-    LogStart { has_peers, closed, journal }: LogStart<'_>,
+    has_peers: bool,
+    closed: ClosingMark,
 ) -> Result<RecoveredLog, OpenError> {
     if let Some(gap) = Gap::find(disk, u32::MAX).map_err(OpenError::Disk)? {
         return Err(OpenError::Missing(gap));
@@ -130,9 +108,7 @@ pub(in crate::log) fn recover_all<D: Disk>(
     {
         return Ok(bridged);
     }
-    let mut recovered = recovered?;
-    recovered.check_holes(journal, &options.identity())?;
-    Ok(recovered)
+    recovered
 }
 
 fn recover_with_indexes<D: Disk>(

@@ -19,13 +19,6 @@ impl Image {
         segment[sector * 512..][..512].fill(0);
     }
 
-    /// Zeroes the first segment from the first sector with these bytes on.
-    pub(crate) fn erase_from(&mut self, bytes: &[u8]) {
-        let segment = self.0.get_mut(&0).unwrap();
-        let sector = segment.windows(bytes.len()).position(|found| found == bytes).unwrap() / 512;
-        segment[sector * 512..].fill(0);
-    }
-
     /// Flips a bit in the last place that holds these bytes.
     pub(crate) fn flip_last(&mut self, bytes: &[u8]) {
         for segment in self.0.values_mut().rev() {

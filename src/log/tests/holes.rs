@@ -306,7 +306,7 @@ fn closed_log_notices_the_loss_of_its_end_once() {
     let mut image = close(log);
     let open_closed = |image: &Image, has_peers| {
         let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
-        Log::open_as(disk, pool.clone(), options(), LogStart { has_peers, closed, journal: None }).map(|(log, _)| log)
+        Log::open_as(disk, pool.clone(), options(), has_peers, closed).map(|(log, _)| log)
     };
     image.0.get_mut(&0).unwrap()[BLOCK..].fill(0);
     assert!(!open_closed(&image, false).unwrap().repairer.doubts().has_any(), "only the proof is lost");
@@ -395,10 +395,9 @@ fn lost_end_leaves_no_entry_with_a_later_term_than_the_vote() {
     let closed = log.writer().closing_mark();
     let mut image = close(log);
     image.0.get_mut(&1).unwrap()[end..].fill(0);
-    for closed in [closed, ClosingMark::default()] {
+    for mark in [closed, ClosingMark::default()] {
         let disk = MemDisk::with(image.clone(), 512, SEGMENT_BYTES);
-        let (log, shards) =
-            Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, closed, journal: None }).unwrap();
+        let (log, shards) = Log::open_as(disk, pool.clone(), options(), true, mark).unwrap();
         assert!(log.shard(SHARDS[0]).is_in_doubt());
         assert_eq!((shards[0].vote.get().term, shards[0].last.get().term), (Term(1), Term(1)));
     }

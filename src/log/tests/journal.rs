@@ -95,21 +95,6 @@ fn assert_knows_history((mut log, _): Opened) {
     assert!(chain.needs_journal);
 }
 
-fn start_with(image: Image, journal: &[u8]) -> Result<Opened, OpenError> {
-    let start = LogStart { has_peers: true, journal: Some([journal; 2]), ..LogStart::default() };
-    Log::open_as(MemDisk::with(image, 512, SEGMENT_BYTES), BufferPool::new(12), options(), start)
-}
-
-#[test]
-fn log_with_a_hole_opens_only_with_its_journal() {
-    let (image, journal) = history_with_a_hole();
-    let Err(OpenError::Corrupt { what, .. }) = start_with(image.clone(), &[]) else { panic!("the log has opened") };
-    for part in ["shard 1", "plimsoll members replace", "plimsoll backup"] {
-        assert!(what.contains(part), "{what}");
-    }
-    assert!(start_with(image, &journal).unwrap().0.shard(SHARD).is_unlinked());
-}
-
 #[test]
 fn hole_takes_no_vote_term_or_members() {
     let (image, journal) = history_with_a_hole();

@@ -49,8 +49,7 @@ fn log_that_has_lost_its_end_overwrites_no_whole_entry_of_its_last_batch() {
     image.0.get_mut(&0).unwrap()[lost_from..].fill(0);
 
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let mut log =
-        Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, closed, journal: None }).unwrap().0;
+    let mut log = Log::open_as(disk, pool.clone(), options(), true, closed).unwrap().0;
     assert!(log.shard(SHARD).is_in_doubt());
     for term in 4..20 {
         log.append_vote(SHARD, vote(term, 2));

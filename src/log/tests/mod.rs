@@ -28,7 +28,7 @@ use alloc::vec::Vec;
 use self::disk::{Image, MemDisk};
 use super::BaseContent;
 use super::record::{self, RecordHeader, RecordKind};
-use super::{ClosingMark, Log, LogEvent, LogOptions, LogStart, NewEntry, OpenError, Reclaim, RecoveredShard};
+use super::{ClosingMark, Log, LogEvent, LogOptions, NewEntry, OpenError, Reclaim, RecoveredShard};
 use crate::io::pool::BufferPool;
 use crate::raft::effects::Span;
 use crate::types::{ClusterId, EntryId, Epoch, Index, LaneId, NodeId, ShardId, Term, Timestamp, Vote};

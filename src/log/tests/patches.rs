@@ -165,8 +165,7 @@ fn entries_return_when_their_sector_reads_again() {
         let mut failing = whole.clone();
         crate::io::unreadable::fill(&mut failing.0.get_mut(&0).unwrap()[at..at + 512]);
         let disk = MemDisk::with(if is_at_start { failing.clone() } else { whole.clone() }, 512, SEGMENT_BYTES);
-        let mut log =
-            Log::open_as(disk, pool.clone(), options(), LogStart { has_peers, ..LogStart::default() }).unwrap().0;
+        let mut log = Log::open_as(disk, pool.clone(), options(), has_peers, ClosingMark::default()).unwrap().0;
         if log.shard(SHARD).is_unlinked() {
             let peer = super::repair::open_with_peers(whole.clone(), &BufferPool::new(4)).unwrap().0.sketch(SHARD, 0);
             let chain = log.find_chain(SHARD, &[&peer], ChainMeans::Entries).unwrap();

@@ -348,9 +348,7 @@ fn log_whose_lost_end_has_let_a_segment_go_opens_in_doubt_at_every_start() {
         image.0.get_mut(&newest).unwrap().fill(0);
         for _ in 0..3 {
             let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-            let (mut log, _) =
-                Log::open_as(disk, pool.clone(), circular(4), LogStart { has_peers: true, closed, journal: None })
-                    .unwrap();
+            let (mut log, _) = Log::open_as(disk, pool.clone(), circular(4), true, closed).unwrap();
             assert!(
                 log.shard(ShardId(1)).is_in_doubt() && log.shard(ShardId(1)).is_unlinked(),
                 "first segment {first}"

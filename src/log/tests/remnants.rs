@@ -72,8 +72,7 @@ fn torn_batch_hides_no_proof_that_was_written_over_it() {
 
     assert!(matches!(open(image.clone(), &pool), Err(OpenError::Corrupt { .. })));
     let disk = MemDisk::with(image, 512, SEGMENT_BYTES);
-    let mut log =
-        Log::open_as(disk, pool.clone(), options(), LogStart { has_peers: true, ..LogStart::default() }).unwrap().0;
+    let mut log = Log::open_as(disk, pool.clone(), options(), true, ClosingMark::default()).unwrap().0;
     assert_eq!(log.last(ShardId(1)), id(1, 2));
     assert_eq!(read_all(&mut log, 1, 1 << 20)[1], (1, b"acknowledged".to_vec()));
 }

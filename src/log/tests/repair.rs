@@ -10,12 +10,7 @@ pub(super) fn open_with_peers(
     image: Image,
     pool: &BufferPool,
 ) -> Result<(Log<MemDisk>, Vec<RecoveredShard>), OpenError> {
-    Log::open_as(
-        MemDisk::with(image, 512, SEGMENT_BYTES),
-        pool.clone(),
-        options(),
-        LogStart { has_peers: true, ..LogStart::default() },
-    )
+    Log::open_as(MemDisk::with(image, 512, SEGMENT_BYTES), pool.clone(), options(), true, ClosingMark::default())
 }
 
 /// Returns an entry of the image as a record.

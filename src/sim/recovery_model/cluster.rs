@@ -86,10 +86,8 @@ impl ModelCluster {
         for (action, _) in possible.into_iter().filter(|(_, is_possible)| *is_possible) {
             steps.push(CourseStep { action, numbers: [node.id, 0, 0] });
         }
-        // A node without a journal does not start with a hole.
-        let may_have_hole = budget.holes > 0 && node.has_journal(setting);
         // Only a vote can tell that the last entry is missing, and such a vote ends a doubt.
-        let end = if may_have_hole { node.durable() - u8::from(node.is_in_doubt) } else { 0 };
+        let end = if budget.holes == 0 { 0 } else { node.durable() - u8::from(node.is_in_doubt) };
         for first in 2..=end {
             for last in first..=end {
                 steps.push(CourseStep { action: CourseAction::Hole, numbers: [node.id, first, last] });

@@ -26,11 +26,12 @@ mod tests;
 use self::setting::ModelSetting;
 
 /// The settings of which the usual check visits every state.
-const SMALL_SETTINGS: [&str; 10] = [
+const SMALL_SETTINGS: [&str; 11] = [
     "123 elections=1 records=1 marks=1 losses=1",
     "123 elections=2 marks=1 losses=1",
     "123 elections=1 marks=2 losses=2",
-    "123 records=2 marks=1 losses=1 holes=1 gaps journals=12",
+    "123 elections=1 records=1 holes=2 gaps",
+    "123 records=2 marks=1 losses=1 holes=1 gaps",
     "123,12 done=1 elections=1 marks=1 losses=1",
     "12,1 elections=2 marks=1 losses=1 holes=1 gaps journals=1",
     "1,12 elections=2 crashes=1 marks=1 losses=1 late-flush",
@@ -49,8 +50,8 @@ const BUDGETS: [&str; 3] = [
     "elections=3 records=3 crashes=1 holes=3",
 ];
 
-/// The nodes with a journal in the random courses: some, none, and all. With all, an assumption falls.
-const JOURNALS: [&str; 3] = [" journals=135", "", " journals=123456 lost-skips"];
+/// The nodes with a journal in the random courses: none, some, and all. With all, an assumption falls.
+const JOURNALS: [&str; 3] = ["", " journals=135", " journals=123456 lost-skips"];
 
 /// The searches to run.
 #[derive(Clone, Debug, Default)]

@@ -125,7 +125,7 @@ const WITH_JOURNALS: [RecordedCourse; 3] = [
 const DETAILS: [(&str, &str); 3] = [
     // The entries move from node 2 to node 1. Node 3 asks again, and does not take a replaced entry of the learner.
     (
-        "123 learners=1 elections=1 records=3 holes=2 journals=1234",
+        "123 learners=1 elections=1 records=3 holes=2",
         "propose(1) send(1,4,2) campaign(2) ask(2,3) win(2) propose(2) propose(2) send(2,3,4) commit(2) hole(3,2,3) \
          answer(3,1) answer(3,4) send(2,1,4) hole(2,2,3) answer(3,2) fetch(3,4)",
     ),

@@ -169,7 +169,7 @@ impl RecoveringNode {
         let committed = Index(self.disk.commit.into());
         let search = ChainSearch { sketches: &sketches, before: EntryId::default(), committed, lost_max: 100, means };
         let Some(chain) = search.ending_with(self.disk.log.last()) else {
-            if means == ChainMeans::Loose {
+            if means == ChainMeans::Loose && self.has_journal(setting) {
                 self.link_by_journal();
             }
             return;
@@ -183,7 +183,8 @@ impl RecoveringNode {
             } else {
                 let logs = survey.sources.iter().flatten().map(|source| &source.disk.log);
                 let members = logs.filter(|log| log.term_at(index) == term).map(|log| log.at(index).members).max();
-                let members = members.unwrap_or(0).max(self.disk.log.at(index).journaled_members);
+                let journaled = self.has_journal(setting).then_some(self.disk.log.at(index).journaled_members);
+                let members = members.max(journaled).unwrap_or(0);
                 ModelEntry { term, previous_term: 0, members, journaled_members: members, is_lost: true }
             });
         }

@@ -19,7 +19,7 @@ fn each_rule_and_each_assumption_is_needed() {
 
 #[test]
 fn all_rules_pass_every_state_of_small_settings() {
-    for setting in ["123 elections=1 marks=1 losses=1", "123 records=2 holes=1 journals=123"] {
+    for setting in ["123 elections=1 marks=1 losses=1", "123 records=2 holes=1"] {
         let counts = check_every_state(setting).unwrap_or_else(|error| panic!("{error}"));
         assert!(counts.states > 500, "{setting}: {counts:?}");
     }
