@@ -104,7 +104,7 @@ impl fmt::Display for WayBack {
         match reasons.into_iter().find(|(nodes, _)| !nodes.is_empty()) {
             Some((nodes, reason)) if nodes.len() == 1 => write!(f, "{reason} node {nodes}"),
             Some((nodes, reason)) => write!(f, "{reason} nodes {nodes}"),
-            None => write!(f, " until the leader of shard 0 has heard all members, and has saved the new level"),
+            None => write!(f, " until the leader has saved the new level"),
         }
     }
 }
