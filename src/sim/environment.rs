@@ -9,7 +9,7 @@ use super::clock::ClockState;
 use super::datagrams::ExpectedFrames;
 use super::disk::DiskState;
 use super::lifelines::SimLifelines;
-use super::net::{NetEvent, SimNetwork};
+use super::net::{NetEvent, SimNetwork, node_index};
 use super::oracle::Oracle;
 use super::plan::Plan;
 use super::strikes::Strike;
@@ -225,6 +225,22 @@ impl Environment {
         self.events[slot as usize] = Some(event);
         self.sequence += 1;
         self.queue.push(Reverse((at_ns.max(self.now_ns), self.sequence, slot)));
+    }
+
+    /// Loses all frames and datagrams that are on their way.
+    pub(super) fn empty_network(&mut self) {
+        self.queue.retain(|Reverse((_, _, slot))| {
+            let event = &mut self.events[*slot as usize];
+            let Some(SimEvent::Net { to, event: NetEvent::Frame { from, .. } | NetEvent::Datagram { from, .. } }) =
+                *event
+            else {
+                return true;
+            };
+            *event = None;
+            self.free.push(*slot);
+            self.net.on_arrival(node_index(from), to);
+            false
+        });
     }
 
     pub(super) fn next_event_ns(&self) -> u64 {

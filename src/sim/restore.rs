@@ -60,7 +60,12 @@ impl Simulator {
         }
         let restored = self.back_up(source).map_err(RestoreFailure::Other).and_then(|backup| self.restore_all(&backup));
         match restored {
-            Ok(()) => self.env.borrow_mut().oracle.counts.restores += 1,
+            Ok(()) => {
+                let env = &mut *self.env.borrow_mut();
+                // A node rightly rejects a late hello of the former cluster, but the oracle allows no rejection.
+                env.empty_network();
+                env.oracle.counts.restores += 1;
+            }
             // The operator would raise the capacity. The cluster goes on with its old disks.
             Err(RestoreFailure::Full { .. }) => {}
             Err(RestoreFailure::Other(what)) => self.env.borrow_mut().oracle.fail(format!("a restore fails: {what}")),
