@@ -67,7 +67,7 @@ fn nodes_with_engines(overview: &Overview) -> Result<Vec<NodeId>, CommandError> 
     Ok(nodes)
 }
 
-/// Names those of `nodes` that have refused their engine because of its library.
+/// Names the given nodes that have refused their engine because of its library.
 fn describe_refusal(overview: &Overview, nodes: impl IntoIterator<Item = NodeId>) -> Option<String> {
     crate::status::describe_problem(overview, "engine_refused", nodes.into_iter().collect())
 }

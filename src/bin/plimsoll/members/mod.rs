@@ -190,7 +190,7 @@ fn wanted_by(members: &ShardMembers) -> (NodeSet, NodeSet) {
     (members.target, members.learners.difference(members.target))
 }
 
-/// Names those of `nodes` that the cluster rejects because of their release.
+/// Names the given nodes that the cluster rejects because of their release.
 fn describe_earlier_release(overview: &Overview, nodes: NodeSet) -> Option<String> {
     crate::status::describe_problem(overview, "earlier_release", nodes)
 }
