@@ -176,7 +176,7 @@ impl SurveyAnswers {
 mod tests {
     use super::*;
     use crate::log::DoubtfulStarts;
-    use crate::log::shards::sketch::CONTINUES;
+    use crate::log::shards::sketch::{CONTINUES, NAMED, TermRun};
     use crate::types::Index;
 
     fn id(term: u64, index: u64) -> EntryId {
@@ -208,6 +208,19 @@ mod tests {
         let mut peer = LogSketch { last: id(2, 3), is_linked: true, ..LogSketch::default() };
         peer.push(2, 1..4, Index::ZERO, 0);
         assert_eq!([0, 1, 2].map(|term| peer.last_up_to(Term(term))), [id(0, 0), id(0, 0), id(2, 3)]);
+    }
+
+    /// A node of 0.1.3 leaves out the entries that it has guessed, and only names the last of them.
+    #[test]
+    fn floor_does_not_rely_on_an_entry_that_is_only_named() {
+        let sketch = |known: &[TermRun], guessed: EntryId, next: EntryId| {
+            let mut peer = LogSketch { last: id(3, 6), is_linked: true, runs: known.to_vec(), ..LogSketch::default() };
+            peer.runs.extend([TermRun::of(guessed, NAMED), TermRun::of(next, NAMED | CONTINUES)]);
+            peer.push(3, next.index.0..7, Index::ZERO, 0);
+            peer
+        };
+        assert_eq!(sketch(&[TermRun::of(id(1, 1), 0)], id(1, 2), id(3, 3)).last_up_to(Term(1)), id(3, 6));
+        assert_eq!(sketch(&[], id(3, 1), id(3, 2)).last_up_to(Term(1)), id(3, 6));
     }
 
     #[test]
