@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, verify};
+use super::{Backup, BackupImage, BackupReader, CHECKPOINT, MANIFEST};
 use crate::checkpoint::Checkpoint;
 use crate::log::record::{self, RecordHeader};
 use crate::types::{Index, ShardId, Stamp};
@@ -12,17 +12,28 @@ use crate::watermark::{ControlRecord, StreamBase};
 const REMEDY: &str = "stop the engine's clients, call `request_checkpoint` in the leading engine, and back up its node \
                       when it has saved";
 
-/// Returns the directory of the checkpoint, or `None` if `directory` is no backup. Fails if the backup is damaged, or
-/// has transactions that its checkpoint lacks.
+/// Returns the directory of the checkpoint, or `None` if `directory` is no backup. Fails if the backup is damaged, has
+/// losses, or has transactions that its checkpoint lacks.
 pub(crate) fn complete_checkpoint(directory: &Path) -> Result<Option<PathBuf>, String> {
     let path = directory.join(CHECKPOINT);
     let is_backup = (path.is_dir() && directory.join(MANIFEST).exists()) || Backup::load(directory).is_ok();
     if !is_backup {
         return Ok(None);
     }
-    let backup = verify(directory).map_err(|what| format!("{what}; import another copy of the backup"))?.backup;
+    let image = BackupImage::open(directory, None);
+    let image = image.map_err(|error| format!("{error}; import another copy of the backup"))?;
+    let backup = Backup::load(directory)?;
     if !backup.checkpoint {
         return Err(format!("the backup {} has no checkpoint; {REMEDY}", directory.display()));
+    }
+    if !image.losses.is_empty() {
+        return Err(format!(
+            "the backup {} has a loss: {}. Use another backup if you can. To begin with the tables of its checkpoint, \
+             import {}",
+            directory.display(),
+            image.losses.join("; "),
+            path.display()
+        ));
     }
     let checkpoint = Checkpoint::open(path.clone()).map_err(|error| error.to_string())?;
     let replica = checkpoint.read_replica(usize::MAX).map_err(|error| error.to_string())?;

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use super::content::BackupContent;
 use super::verify::ContentDigest;
-use super::{Backup, CHECKPOINT, StoppedNode, charters};
+use super::{Backup, BackupError, CHECKPOINT, StoppedNode, charters};
 use crate::kafka::CatalogAlignment;
 use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
 use crate::watermark::cut::ShardCut;
@@ -28,6 +28,9 @@ pub struct BackupImage {
     /// Whether the last moment of a series was asked for, and newer entries are lost or the tables are in doubt. The
     /// omissions say why.
     pub falls_short: bool,
+    /// Sentences on the data that the cluster may have had, and that a restore is known to lack. A restore of an image
+    /// with losses needs consent. The stand-ins of an earlier restore are no new loss, unless they end a stream.
+    pub losses: Vec<String>,
     content: BackupContent,
     cuts: Vec<ShardCut>,
 }
@@ -44,18 +47,21 @@ pub struct VerifiedBackup {
     pub stopped: Option<StoppedNode>,
     /// Sentences on the entries that a restore leaves out, so that an engine's streams end at one moment.
     pub omissions: Vec<String>,
-    /// The reason why no engine will lead after a restore, if the streams cannot end at one moment.
+    /// Always `None`: [`verify`] fails for a backup with a [flaw](BackupImage::flaw).
     pub flaw: Option<String>,
 }
 
 /// Reads the whole backup in `directory`, and compares all its checksums. Changes nothing.
 ///
 /// # Errors
-/// If the backup is incomplete or damaged, or cannot be read. The error names the file.
+/// If the backup is incomplete or damaged, or cannot be read. The error names the file. Also if the backup has
+/// [losses](BackupImage::losses).
 pub fn verify(directory: &Path) -> Result<VerifiedBackup, String> {
     let content = BackupContent::open(directory, None)?.scanned()?;
     let backup = content.backup.clone();
-    let BackupImage { digest, omissions, flaw, .. } = BackupImage::new(content, None)?;
+    let image = BackupImage::new(content, None)?;
+    image.check_losses().map_err(|error| error.to_string())?;
+    let BackupImage { digest, omissions, flaw, .. } = image;
     Ok(VerifiedBackup { backup, digest, stopped: StoppedNode::load(directory)?, omissions, flaw })
 }
 
@@ -73,6 +79,7 @@ impl BackupImage {
             time: content.time(),
             stamp: through.or(last),
             omissions: Vec::new(),
+            losses: Vec::from_iter(flaw.clone()),
             flaw,
             falls_short: false,
             content,
@@ -80,6 +87,9 @@ impl BackupImage {
         };
         if through.is_none() {
             image.describe_cuts();
+        }
+        if let Some(stopped) = StoppedNode::load(&image.content.directory)? {
+            image.losses.extend(stopped.describe_losses(&image.content.backup));
         }
         image.align_catalog()?;
         for (shard, cut) in (0..).map(ShardId).zip(&mut image.cuts) {
@@ -93,15 +103,27 @@ impl BackupImage {
         Ok(image)
     }
 
+    /// Checks that a restore needs no consent.
+    ///
+    /// # Errors
+    /// [`BackupError::Loss`] if the image has [losses](BackupImage::losses).
+    pub fn check_losses(&self) -> Result<(), BackupError> {
+        if self.losses.is_empty() { Ok(()) } else { Err(BackupError::Loss(self.losses.clone())) }
+    }
+
+    /// Describes the entries that the cuts leave out. A cut at a lost entry is a loss. The other cuts drop entries that
+    /// have committed while the shards were copied.
     fn describe_cuts(&mut self) {
-        for (shard, (cut, held)) in self.cuts.iter().zip(&self.content.shards).enumerate() {
-            self.omissions.extend(cut.last.map(|last| {
-                format!(
-                    "entries {} to {} of shard {shard} are left out, because they follow entries that the backup lacks",
-                    last.next(),
-                    held.last.index
-                )
-            }));
+        for (shard, (cut, held)) in (0..).map(ShardId).zip(self.cuts.iter().zip(&self.content.shards)) {
+            let Some(first) = cut.last.map(Index::next) else { continue };
+            let last = held.last.index;
+            let what = format!(
+                "entries {first} to {last} of shard {shard} are left out, because they follow entries that the backup lacks"
+            );
+            if self.content.cut.first_lost(shard) == Some(first) {
+                self.losses.push(what.clone());
+            }
+            self.omissions.push(what);
         }
     }
 

@@ -91,6 +91,12 @@ pub enum BackupError {
     /// A follower has stopped without all commits.
     #[error("the backup may lack the last commits: {0}; run it again, or look at `plimsoll backup --moments`")]
     Behind(String),
+    /// A restore would lose data, and nobody has accepted that. It holds the [losses](BackupImage::losses).
+    #[error(
+        "the backup has a loss: {}. Use another backup if you can. `plimsoll restore --accept-loss` restores the rest",
+        .0.join("; ")
+    )]
+    Loss(Vec<String>),
     /// The backup cannot restore a moment.
     #[error("the backup cannot restore {moment}: {why}; `plimsoll backup --moments` lists the moments")]
     NoSuchMoment {

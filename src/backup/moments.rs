@@ -222,6 +222,9 @@ fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<BackupI
     }
     let stamp = if let Some(Moment::Stamp(stamp)) = through { Some(stamp) } else { None };
     let mut image = BackupImage::new(content, stamp)?;
+    if search.falls_short {
+        image.losses.extend(search.warnings.iter().cloned());
+    }
     image.omissions.append(&mut search.warnings);
     image.falls_short = search.falls_short;
     Ok(image)

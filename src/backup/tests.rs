@@ -39,7 +39,7 @@ impl Scratch {
             }
         }
         let shard = vec![StoppedShard { committed: 1, held: payloads.len() as u64, held_term: 1 }; 2];
-        let stopped = StoppedNode { node: 1, torn: Vec::new(), damage: Vec::new(), shard };
+        let stopped = StoppedNode { shard, ..StoppedNode::of_node(1) };
         output.finish(Backup::without_shards(CLUSTER, true, true), Some(&checkpoint), Some(&stopped))?;
         Ok(directory)
     }
@@ -255,4 +255,29 @@ fn files_that_a_window_deletes_during_a_check_are_no_damage() {
     drop(pipe);
     let list = check.join().unwrap();
     assert!(list.damage.is_empty() && list.ranges.len() == 1, "{list:?}");
+}
+
+#[test]
+fn known_loss_of_a_stopped_node_fails_the_check_and_the_import() {
+    let scratch = Scratch::new();
+    let directory = scratch.back_up("backup", &[b"saved"], 1).unwrap();
+    // The manifests of earlier releases have no checksum, which would cover the report.
+    let manifest = fs::read_to_string(directory.join(MANIFEST)).unwrap();
+    fs::write(directory.join(MANIFEST), manifest.splitn(3, '\n').last().unwrap()).unwrap();
+    // The report's keys, the last committed and the last held entry, and the expected loss.
+    let cases = [
+        ("damage = []", 1, 3, None),
+        ("damage = []", 2, 3, Some("the committed entries 2 to 2 of shard 0 are left out")),
+        ("damage = ['a lane is lost']", 1, 1, Some("a lane is lost")),
+        ("damage = ['a checkpoint is damaged']\nis_damage_harmless = true", 1, 1, None),
+    ];
+    for (keys, committed, held, loss) in cases {
+        let shard = format!("[[shard]]\ncommitted = {committed}\nheld = {held}\nheld_term = 1\n");
+        fs::write(directory.join(STOPPED), format!("node = 1\ntorn = ['a last write']\n{keys}\n{shard}")).unwrap();
+        assert_eq!(BackupImage::open(&directory, None).unwrap().losses, Vec::from_iter(loss), "{keys}");
+        assert_eq!(verify(&directory).is_err(), loss.is_some(), "{keys}");
+        if let Some(loss) = loss {
+            assert!(complete_checkpoint(&directory).unwrap_err().contains(loss));
+        }
+    }
 }

@@ -186,8 +186,8 @@ impl Copy<'_> {
         let retention = retention.transpose().map_err(|error| error.to_string())?;
         let (_, end) = self.client.read_index(shard, self.deadline).map_err(|error| {
             format!(
-                "{error}. If the majority is lost for good, stop node {} and run the backup again: it then reads that \
-                 node's disk. Do not stop it if `plimsoll status` says that it has lost files; save its records with \
+                "{error}. If the majority is lost for good, stop node {} and back up its disk with \
+                 `--from`. Do not stop it if `plimsoll status` says that it has lost files; save its records with \
                  `plimsoll read --stale` or `plimsoll checkpoint` then",
                 self.node
             )

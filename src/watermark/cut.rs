@@ -267,6 +267,12 @@ impl StreamCut {
         Ok(cuts)
     }
 
+    /// Returns a shard's first lost entry that the origin does not cover.
+    #[cfg(feature = "node")]
+    pub(crate) fn first_lost(&self, shard: ShardId) -> Option<Index> {
+        self.streams.get(shard.0 as usize)?.lost_at
+    }
+
     /// Returns whether the copies end at one moment as they are.
     #[cfg(feature = "node")]
     pub(crate) fn is_needless(&self) -> bool {

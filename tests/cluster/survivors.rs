@@ -86,10 +86,37 @@ fn await_records(cluster: &Cluster, records: &str) {
     wait_for("node 1 has all records", || run(cluster, ONE, &["read", "--node", "1"], "").stdout == records.as_bytes());
 }
 
+/// Backs up the data directory of the stopped node 1.
+pub(crate) fn back_up_disk(cluster: &Cluster, backup: &Path, options: &[&str]) -> Output {
+    let from = text(&cluster.config(ONE).data_dir);
+    run(cluster, ONE, &[&["backup", text(backup), "--from", from], options].concat(), "")
+}
+
 /// Restores a cluster of one node, and starts it.
 pub(crate) fn restored_from(backup: &Path, name: &str) -> Cluster {
-    let mut restored = cluster(name, &shape(1));
-    assert_done(&run(&restored, ONE, &["restore", text(backup)], ""));
+    restore_into(cluster(name, &shape(1)), &["restore", text(backup)])
+}
+
+/// Like [`restored_from`], for a backup with a loss. Checks that nothing but consent restores it.
+fn restored_with_loss(backup: &Path, name: &str, shape: &ClusterOptions) -> Cluster {
+    let restored = cluster(name, shape);
+    let verified = Command::new(binary()).args(["backup", text(backup), "--verify"]).output().unwrap();
+    let refusals = [
+        printed(&verified, 1),
+        printed(&run(&restored, ONE, &["restore", text(backup), "--dry-run"], ""), 1),
+        printed(&run(&restored, ONE, &["restore", text(backup)], ""), 2),
+        plimsoll::backup::verify(backup).unwrap_err(),
+        plimsoll::node::Node::restore(backup, restored.config(ONE), false).unwrap_err(),
+    ];
+    for refusal in refusals {
+        assert!(refusal.contains("shard 0") && refusal.contains("--accept-loss"), "{refusal}");
+    }
+    assert!(!restored.config(ONE).log_directory(LaneId(0)).exists());
+    restore_into(restored, &["restore", text(backup), "--accept-loss"])
+}
+
+fn restore_into(mut restored: Cluster, arguments: &[&str]) -> Cluster {
+    assert_done(&run(&restored, ONE, arguments, ""));
     restored.start_all().unwrap();
     restored.await_leaders().unwrap();
     restored
@@ -127,7 +154,11 @@ fn one_surviving_disk_becomes_a_serving_cluster() {
     let mut new = cluster("survived", &shape);
     let backup = lost.directory().join("backup");
     let follow = |command, cluster: &Cluster, id| {
-        let paths = [("/backup/", &*backup), ("/etc/plimsoll/", cluster.config_path(id))];
+        let paths = [
+            ("/backup/", &*backup),
+            ("/etc/plimsoll/", cluster.config_path(id)),
+            ("/var/lib/plimsoll", &cluster.config(id).data_dir),
+        ];
         printed(&run_documented(binary(), command, &paths), 0)
     };
     for command in documented_commands("One surviving disk") {
@@ -169,10 +200,12 @@ fn uncertain_entries_are_named_by_backup_and_stale_read() {
     erase(&cluster, ONE, "doubtful", "doubtful".len(), 1 << 20);
 
     let [all, committed] = ["all", "committed"].map(|name| cluster.directory().join(name));
-    let said = printed(&run(&cluster, ONE, &["backup", text(&all)], ""), 0);
+    let said = printed(&run(&cluster, ONE, &["backup", text(&all)], ""), 2);
+    assert!(said.contains("node 1 is stopped") && said.contains("--from") && !all.exists(), "{said}");
+    let said = printed(&back_up_disk(&cluster, &all, &[]), 0);
     assert!(said.contains("are uncertain") && said.contains("may have been acknowledged"), "{said}");
     assert!(said.contains("; the last entry is ") && !said.contains(" of term 0"), "{said}");
-    let said = printed(&run(&cluster, ONE, &["backup", text(&committed), "--committed-only"], ""), 0);
+    let said = printed(&back_up_disk(&cluster, &committed, &["--committed-only"]), 0);
     assert!(said.contains("are left out") && !said.contains("are uncertain"), "{said}");
     assert_eq!(records_in(&all, "with-uncertain"), "known\ndoubtful\n");
     assert_eq!(records_in(&committed, "without-uncertain"), "known\n");
@@ -197,7 +230,7 @@ fn damage_after_a_clean_stop_prevents_the_start_and_a_restore_shows_the_loss() {
     assert_eq!(cluster.wait(ONE).unwrap().code(), Some(2));
 
     let backup = cluster.directory().join("backup");
-    let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
+    let said = printed(&back_up_disk(&cluster, &backup, &[]), 1);
     assert!(said.contains("entries 3 to 3 of shard 0 are lost"), "{said}");
     if std::env::var_os("PLIMSOLL_REWRITE_FORMATS").is_some() {
         assert!(Command::new("cp").arg("-rT").arg(&backup).arg(BACKUP_WITH_A_LOSS).status().unwrap().success());
@@ -219,12 +252,9 @@ fn backup_goes_on_after_bad_files_and_no_shard_passes_for_empty() {
     fs::write(directory.join("identity.toml"), [0; 512]).unwrap();
 
     let backup = cluster.directory().join("backup");
-    let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
+    let said = printed(&back_up_disk(&cluster, &backup, &[]), 1);
     assert!(said.contains("segment 1 is missing") && said.contains("shard 1 may have had further"), "{said}");
-    let mut restored = crate::cluster("after-bad-files", &ClusterOptions { shards: 2, ..shape(1) });
-    assert_done(&run(&restored, ONE, &["restore", text(&backup)], ""));
-    restored.start_all().unwrap();
-    restored.await_leaders().unwrap();
+    let restored = restored_with_loss(&backup, "after-bad-files", &ClusterOptions { shards: 2, ..shape(1) });
     assert!(printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 0).lines().count() > 100);
     assert!(printed(&run(&restored, ONE, &["read", "--shard", "1", "--timeout", "60"], ""), 2).contains("were lost"));
 }
@@ -242,8 +272,8 @@ fn restored_store_opens_past_an_accepted_gap() {
         stop_cleanly(&mut cluster, ONE);
         erase(&cluster, ONE, damaged, 0, 4);
         let backup = cluster.directory().join("backup");
-        printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 1);
-        assert_gap_is_accepted(&restored_from(&backup, &format!("after-{name}")), keys);
+        printed(&back_up_disk(&cluster, &backup, &[]), 1);
+        assert_gap_is_accepted(&restored_with_loss(&backup, &format!("after-{name}"), &shape(1)), keys);
     }
 }
 
@@ -268,7 +298,12 @@ fn backup_of_format_2_is_restored() {
 }
 
 fn assert_third_entry_is_lost(backup: &Path, name: &str) {
-    let restored = restored_from(backup, name);
+    let restored = restored_with_loss(backup, name, &shape(1));
+    // The loss is accepted, so the stand-in in a later backup needs no consent.
+    let later = restored.directory().join("later");
+    assert_done(&run(&restored, ONE, &["backup", text(&later)], ""));
+    plimsoll::backup::verify(&later).unwrap();
+    let restored = restored_from(&later, &format!("{name}-again"));
     let said = printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 2);
     assert!(said.starts_with("sound\n") && said.ends_with("Continue with --from 4\n"), "{said}");
     assert_eq!(printed(&run(&restored, ONE, &["read", "--from", "4", "--timeout", "60"], ""), 0), "later\n");
@@ -299,7 +334,7 @@ fn node_with_the_last_copy_reports_the_loss_and_keeps_the_record() {
 
     let backup = cluster.directory().join("backup");
     let said = printed(&run(&cluster, ONE, &["backup", text(&backup)], ""), 2);
-    assert!(said.contains("the cluster commits without it"), "{said}");
+    assert!(said.contains("node 1 is stopped"), "{said}");
     let from = text(&cluster.config(ONE).data_dir);
     assert_done(&run(&cluster, absent, &["backup", text(&backup), "--from", from], ""));
     assert_eq!(records_in(&backup, "last-copy"), "everywhere\nprecious\n");
@@ -415,8 +450,8 @@ fn restored_log_is_closed_and_a_backup_saves_the_rest_of_a_last_batch() {
     }
     stop_cleanly(&mut source, ONE);
     erase(&source, ONE, "fifth", 0, 1 << 20);
-    assert!(printed(&run(&source, ONE, &["backup", text(&rest)], ""), 1).contains("DAMAGED"));
-    let saved = run(&restored_from(&rest, "lost-end-rest"), ONE, &["read", "--timeout", "60"], "");
+    assert!(printed(&back_up_disk(&source, &rest, &[]), 1).contains("DAMAGED"));
+    let saved = run(&restored_with_loss(&rest, "lost-end-rest", &shape(1)), ONE, &["read", "--timeout", "60"], "");
     assert_eq!(String::from_utf8_lossy(&saved.stdout), "first\nsecond\nthird\nfourth\n");
 }
 

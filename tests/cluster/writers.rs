@@ -164,7 +164,7 @@ fn loss_of_every_copy_of_the_last_record_is_reported_and_stops_nothing() {
         fs::write(path, bytes).unwrap();
     }
     let backup = cluster.directory().join("backup");
-    let said = printed(&run(&cluster, ONE, &["backup", backup.to_str().unwrap()], ""), 1);
+    let said = printed(&crate::survivors::back_up_disk(&cluster, &backup, &[]), 1);
     assert!(said.contains("may be the last record of a writer in shard 0"), "{said}");
 
     cluster.start_all().unwrap();

@@ -360,6 +360,7 @@ fn damaged_checkpoint_is_found_by_backup_restore_verify_and_scrubber() {
     assert!(verify_checkpoints(&config.data_dir).unwrap().pop().unwrap().damage.is_some());
     let (manifest, stopped) = survivor::back_up(&config, &SurvivorOptions::default(), &second).unwrap();
     assert!(!manifest.checkpoint && stopped.damage.len() == 1, "the log is whole: {stopped:?}");
+    plimsoll::backup::verify(&second).expect("a checkpoint that the log replaces is no loss");
 
     // No engine reads the checkpoint here, so only the scrubber can find the damage.
     let _node = Node::start(config).unwrap();

@@ -470,13 +470,14 @@ fn read_names_a_partial_first_full_backup() {
 }
 
 #[test]
-fn restore_that_ends_at_a_gap_or_at_damage_fails() {
+fn restore_that_ends_at_a_gap_or_at_damage_needs_consent() {
     for (key, why) in [("unbroken_from", "has missed entries"), ("crc", "partial or damaged")] {
         let new = plain("series-short");
         let series = unpack_fixture(new.directory());
         edit_step(&series, 9, &[(key, "9".to_owned())]);
-        for option in ["--dry-run", ""] {
-            assert!(on(&new, 1, &format!("restore {} {option}", series.display())).contains(why));
+        assert!(plimsoll(1, &format!("backup --verify {}", series.display())).contains(why));
+        for (option, code) in [("--dry-run", 1), ("", 2), ("--dry-run --accept-loss", 0), ("--accept-loss", 0)] {
+            assert!(on(&new, code, &format!("restore {} {option}", series.display())).contains(why));
         }
     }
 }

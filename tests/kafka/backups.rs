@@ -8,20 +8,32 @@ use crate::harness::*;
 
 const NODE: NodeId = NodeId(1);
 
-/// Backs up the only node, which must give this exit code. Returns a running cluster from that backup.
-fn restored_from(source: &Cluster, backup_code: i32) -> Cluster {
-    restore_into(create(&shape(1)), source, backup_code, &[])
+/// Backs up the only node. Returns a running cluster from that backup.
+fn restored_from(source: &Cluster) -> Cluster {
+    restore_into(create(&shape(1)), source, &[])
 }
 
-fn restore_into(mut restored: Cluster, source: &Cluster, backup_code: i32, flags: &[&str]) -> Cluster {
+/// Like [`restored_from`], for a stopped node that has lost entries.
+pub(crate) fn restored_with_loss(source: &Cluster) -> Cluster {
     let backup = source.directory().join("backup");
-    for (command, cluster, code, flags) in [("backup", source, backup_code, &[][..]), ("restore", &restored, 0, flags)]
-    {
-        let config = cluster.config_path(NODE);
-        let output =
-            Command::new(PROGRAM).arg(command).arg(&backup).args(flags).arg("--config").arg(config).output().unwrap();
-        assert_eq!(output.status.code(), Some(code), "{output:?}");
-    }
+    run_on("backup", &backup, source, &["--from", source.config(NODE).data_dir.to_str().unwrap()], 1);
+    let mut restored = create(&shape(1));
+    run_on("restore", &backup, &restored, &["--accept-loss"], 0);
+    restart(&mut restored);
+    restored
+}
+
+fn run_on(command: &str, backup: &std::path::Path, cluster: &Cluster, flags: &[&str], code: i32) {
+    let config = cluster.config_path(NODE);
+    let output =
+        Command::new(PROGRAM).arg(command).arg(backup).args(flags).arg("--config").arg(config).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+}
+
+fn restore_into(mut restored: Cluster, source: &Cluster, flags: &[&str]) -> Cluster {
+    let backup = source.directory().join("backup");
+    run_on("backup", &backup, source, &[], 0);
+    run_on("restore", &backup, &restored, flags, 0);
     restart(&mut restored);
     restored
 }
@@ -35,7 +47,7 @@ fn backup_of_a_running_node_keeps_offsets_within_the_partition() {
     let source = start(&shape(1));
     retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
     retry(&source, |it| it.commit("audit", ("", -1), 17, "")).unwrap();
-    assert_eq!(retry(&restored_from(&source, 0), |it| it.committed("audit")), Ok(Some(3)));
+    assert_eq!(retry(&restored_from(&source), |it| it.committed("audit")), Ok(Some(3)));
 }
 
 #[test]
@@ -56,7 +68,7 @@ fn catalog_that_has_lost_its_snapshot_is_rebuilt_from_the_earlier_records() {
     let [_, .., in_last_snapshot] = offsets_of(METADATA, &segment)[..] else { panic!("no snapshot has the offset") };
     segment[in_last_snapshot..][..METADATA.len()].fill(0);
     fs::write(path, segment).unwrap();
-    assert_eq!(retry(&restored_from(&source, 1), |it| it.committed("audit")), Ok(Some(2)));
+    assert_eq!(retry(&restored_with_loss(&source), |it| it.committed("audit")), Ok(Some(2)));
 }
 
 #[test]
@@ -73,7 +85,7 @@ fn consumer_passes_a_long_batch_that_has_lost_its_tail() {
     let in_tail = segment.windows(32).position(|bytes| bytes == value(1, 32)).unwrap();
     segment[in_tail..][..32].fill(0xff);
     fs::write(path, segment).unwrap();
-    let fetched = retry(&restored_from(&source, 1), |it| it.fetch("orders", 1)).unwrap();
+    let fetched = retry(&restored_with_loss(&source), |it| it.fetch("orders", 1)).unwrap();
     assert_eq!(decode(fetched).iter().map(|record| record.offset).collect::<Vec<_>>(), [2]);
 }
 
@@ -85,7 +97,7 @@ fn restore_keeps_offsets_within_a_stream() {
     for (group, offset) in [("slow", kept), ("fast", last + 1)] {
         retry(&engine.cluster, |it| it.commit_in("ledger", group, ("", -1), offset, "")).unwrap();
     }
-    let restored = restore_into(create(&Engine::shape(1)), &engine.cluster, 0, &["--through", "0/15"]);
+    let restored = restore_into(create(&Engine::shape(1)), &engine.cluster, &["--through", "0/15"]);
     assert_eq!(retry(&restored, |it| it.committed("slow")), Ok(Some(kept)));
     assert_eq!(retry(&restored, |it| it.committed("fast")), Ok(Some(undone)));
 }
@@ -96,7 +108,7 @@ fn member_of_the_old_cluster_must_join_again() {
     retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
     let (id, generation) = retry(&source, |it| it.join(None)).unwrap();
     retry(&source, |it| it.commit("audit", (&id, generation), 2, "")).unwrap();
-    let restored = restored_from(&source, 0);
+    let restored = restored_from(&source);
     assert_eq!(
         retry(&restored, |it| it.commit("audit", (&id, generation), 9, "")),
         Err(ResponseError::UnknownMemberId)
@@ -111,7 +123,7 @@ fn member_of_the_old_cluster_cannot_commit_from_outside_its_group() {
     const UNKNOWN: Result<(), ResponseError> = Err(ResponseError::UnknownMemberId);
     let source = start(&shape(1));
     let (id, generation) = retry(&source, |it| it.join(None)).unwrap();
-    let restored = restored_from(&source, 0);
+    let restored = restored_from(&source);
     let mut tool = leader(&restored, "orders");
     wait_for(&restored, "the empty group", || tool.commit("audit", ("", -1), 0, "").ok());
 

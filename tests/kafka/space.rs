@@ -94,13 +94,7 @@ fn restored_survivor_serves_past_its_losses_and_keeps_offsets_within_the_partiti
         bytes[at + 5] ^= 1;
     }
     std::fs::write(segment, bytes).unwrap();
-    let mut restored = create(&shape(1));
-    for (command, cluster, code) in [("backup", &lost, 1), ("restore", &restored, 0)] {
-        let (backup, config) = (lost.directory().join("backup"), cluster.config_path(NodeId(1)));
-        let output = Command::new(PROGRAM).arg(command).arg(backup).arg("--config").arg(config).output().unwrap();
-        assert_eq!(output.status.code(), Some(code), "{output:?}");
-    }
-    restart(&mut restored);
+    let restored = crate::backups::restored_with_loss(&lost);
     assert_eq!(retry(&restored, |it| it.committed("audit")), Ok(Some(3)));
     assert!(retry(&restored, |it| it.fetch("orders", 1)).unwrap().starts_with(&batch(2..3, LONG)));
     produce(&restored, "orders", 3..4);

@@ -185,7 +185,9 @@ fn closing_files_reveal_the_lost_end_of_a_log() {
 #[test]
 fn backups_with_stand_ins_are_restored_and_name_their_loss() {
     for archive in archives(Kind::Damaged, &["ac8ca3c9", "a50add3c"]) {
-        let mut restored = restore(Kind::Damaged, &archive);
+        let mut restored = restore_with(Kind::Damaged, &archive, &["backup", "--accept-loss"]);
+        let refusal = plimsoll::backup::verify(&restored.directory().join("backup")).unwrap_err();
+        assert!(refusal.contains("entries 3 to 3 of shard 0 are lost"), "{refusal}");
         assert_eq!(backup_format(&restored), Some(2));
         start(&mut restored);
         let read = command(&restored, "read --timeout 60").output().unwrap();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use plimsoll::backup::{self, Backup, BackupSource, StoppedNode, StoppedShard};
+use plimsoll::backup::{self, Backup, BackupImage, BackupSource, StoppedNode, StoppedShard};
 use plimsoll::checkpoint::CheckpointStore;
 use plimsoll::client::Client;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
@@ -25,16 +25,16 @@ use crate::common::{counted, print_error};
 pub(crate) struct BackupArguments {
     /// Directory for the backup: new or empty
     directory: PathBuf,
-    /// Configuration of the node on this machine. A stopped node is read from its disk if the cluster has no leader
+    /// Configuration of the node on this machine. That node must run, unless you give --from
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Read this data directory or block device of a stopped node, and ask no other node. Repeat it for each device
     #[arg(long, value_name = "PATH")]
     from: Vec<PathBuf>,
     /// Leave out the entries that a stopped node did not know to be committed. They may have been acknowledged
-    #[arg(long)]
+    #[arg(long, requires = "from")]
     committed_only: bool,
-    /// Check every byte of the existing backup in the directory, and write nothing
+    /// Check every byte of the existing backup in the directory, and write nothing. Fails if the backup has a loss
     #[arg(long, conflicts_with_all = ["config", "from", "committed_only"])]
     verify: bool,
     /// List the times and stamps that `restore --through` accepts for the backup in the directory
@@ -50,8 +50,8 @@ pub(crate) struct BackupArguments {
 /// Deadline of each request. A node that is behind may need some time.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Time in which the other nodes of a stopped node must show that they serve.
-const LEADER_DEADLINE: Duration = Duration::from_secs(3);
+/// Deadline of a request without which the command can go on.
+const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, CommandError> {
     if arguments.moments || arguments.verify && backup::is_series(&arguments.directory) {
@@ -67,44 +67,24 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
     if !arguments.from.is_empty() {
         return back_up_stopped(arguments, &config);
     }
-    if !survivor::is_stopped(&config) {
-        return back_up_running(&arguments.directory, &config);
-    }
-    if has_leaders(&config) {
-        // A running node does not hold the lock of a copy that has replaced its directory.
-        if is_answering(&config) {
-            return back_up_running(&arguments.directory, &config);
-        }
-        // A scheduled backup must not go on copying the disk of a node that has failed.
+    // A running node does not hold the lock of a copy that has replaced its directory.
+    if survivor::is_stopped(&config) && !is_answering(&config) {
+        let places = std::iter::once(&config.data_dir).chain(&config.log.device.0);
+        let from = Vec::from_iter(places.map(|place| format!("--from {}", place.display()))).join(" ");
         return Err(CommandError(format!(
-            "node {} is stopped, and the cluster commits without it; back up a running node, or add `--from {}` to copy \
-             what this node has",
-            config.node,
-            config.data_dir.display()
+            "node {} is stopped, so its disk may lack acknowledged records; back up a running node, or add `{from}` to \
+             copy what this node has",
+            config.node
         )));
     }
-    print_error(&format!(
-        "warning: the backup may be stale: node {} is stopped, and no leader confirms that it has all commits",
-        config.node
-    ));
-    back_up_stopped(arguments, &config)
+    back_up_running(&arguments.directory, &config)
 }
 
 /// Returns whether the configuration's own node answers.
 fn is_answering(config: &Config) -> bool {
     let mut options = config.client_options();
-    options.deadline = LEADER_DEADLINE;
-    Client::connect(options)
-        .is_ok_and(|mut client| client.status(config.node_id(), ShardId(0), LEADER_DEADLINE).is_ok())
-}
-
-/// Returns whether a leader confirms its commit index in every shard.
-fn has_leaders(config: &Config) -> bool {
-    let mut options = config.client_options();
-    options.deadline = LEADER_DEADLINE;
-    Client::connect(options).is_ok_and(|mut client| {
-        (0..config.shards).all(|shard| client.read_index(ShardId(shard), LEADER_DEADLINE).is_ok())
-    })
+    options.deadline = PROBE_DEADLINE;
+    Client::connect(options).is_ok_and(|mut client| client.status(config.node_id(), ShardId(0), PROBE_DEADLINE).is_ok())
 }
 
 fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, CommandError> {
@@ -113,7 +93,7 @@ fn back_up_running(directory: &Path, config: &Config) -> Result<CommandResult, C
     cluster.deadline = DEADLINE;
     let streams = config.engine.streams;
     // The backup reports a cluster that does not answer.
-    let charter = Client::connect(cluster.clone()).and_then(|mut client| client.charter(ShardId(0), LEADER_DEADLINE));
+    let charter = Client::connect(cluster.clone()).and_then(|mut client| client.charter(ShardId(0), PROBE_DEADLINE));
     let rule = charter.ok().flatten().map(|charter| charter.rule);
     let needs_checkpoints = streams && rule.map_or(config.log.reclaim == Reclaim::Saved, |it| it != KeepRule::Oldest);
     let has_checkpoint = |store: &CheckpointStore| streams && !matches!(store.newest(), Ok(None));
@@ -150,37 +130,44 @@ fn back_up_stopped(arguments: &BackupArguments, config: &Config) -> Result<Comma
         .map_err(CommandError)?;
     print_line(&format!("backed up {} in {:.1?}", describe(&backup), begun.elapsed()));
     print_stopped(&backup, &stopped);
-    if backup.streams
-        && let Some(flaw) = backup::verify(&arguments.directory).map_err(CommandError)?.flaw
-    {
-        print_error(&format!("{flaw}; back up another disk, or import the backup's checkpoint"));
-        return Ok(CommandResult::Failed);
+    // Only the streams of an engine can have a loss without damage.
+    if backup.streams || !stopped.damage.is_empty() {
+        let image = BackupImage::open(&arguments.directory, None).map_err(CommandError::new)?;
+        if let Err(loss) = image.check_losses() {
+            print_error(&loss.to_string());
+            return Ok(CommandResult::Failed);
+        }
     }
     if stopped.damage.is_empty() {
         return Ok(CommandResult::Passed);
     }
-    print_error(&format!("the data of node {} is damaged; the backup restores, but prefer a sound disk", stopped.node));
+    print_error(&format!(
+        "the data of node {} is damaged, but the backup lacks no entry; check the disk",
+        stopped.node
+    ));
     Ok(CommandResult::Failed)
 }
 
 fn verify(directory: &Path) -> Result<CommandResult, CommandError> {
     std::fs::read_dir(directory).map_err(CommandError::context(directory.display()))?;
-    let verified = with_progress("checking the backup", || backup::verify(directory));
-    match verified.and_then(|verified| verified.flaw.clone().map_or(Ok(verified), Err)) {
-        Ok(verified) => {
-            verified.omissions.iter().for_each(|what| print_error(&format!("warning: in a restore, {what}")));
-            let made = made_at(directory);
-            print_line(&format!("backup {:016x} is sound: {}{made}", verified.digest, describe(&verified.backup)));
-            if let Some(stopped) = &verified.stopped {
-                print_stopped(&verified.backup, stopped);
-            }
-            Ok(CommandResult::Passed)
+    let image = match with_progress("checking the backup", || BackupImage::open(directory, None)) {
+        Ok(image) => image,
+        Err(error) => {
+            print_error(&format!("{error}; use another copy of this backup, or another backup"));
+            return Ok(CommandResult::Failed);
         }
-        Err(what) => {
-            print_error(&format!("{what}; use another copy of this backup, or another backup"));
-            Ok(CommandResult::Failed)
-        }
+    };
+    if let Err(loss) = image.check_losses() {
+        print_error(&loss.to_string());
+        return Ok(CommandResult::Failed);
     }
+    image.omissions.iter().for_each(|what| print_error(&format!("warning: in a restore, {what}")));
+    let backup = Backup::load(directory).map_err(CommandError)?;
+    print_line(&format!("backup {:016x} is sound: {}{}", image.digest, describe(&backup), made_at(directory)));
+    if let Some(stopped) = StoppedNode::load(directory).map_err(CommandError)? {
+        print_stopped(&backup, &stopped);
+    }
+    Ok(CommandResult::Passed)
 }
 
 fn made_at(directory: &Path) -> String {

@@ -6,7 +6,7 @@ mod log_writer;
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_vacant, describe_refusal};
 use self::log_writer::{rehearse_log, write_log};
@@ -33,16 +33,13 @@ impl Node {
     /// If the configuration does not fit the backup, the data directory is not empty, the backup is damaged, the log
     /// has no room for it, or a file cannot be read or written. No node starts on an incomplete directory, and the next
     /// restore accepts it.
+    ///
+    /// Also if the backup has [losses](BackupImage::losses). [`RestorePlan::accept_loss`] restores such a backup.
     pub fn restore(directory: &Path, config: &Config, may_format: bool) -> Result<Backup, String> {
         let plan = RestorePlan::begin(directory, None, config).map_err(|error| error.to_string())?;
-        if plan.image.falls_short {
-            return Err(format!("{}; restore another copy, or choose a moment", plan.image.omissions.join("; ")));
+        for what in &plan.image.omissions {
+            log(Level::Warning, format_args!("{what}"));
         }
-        plan.image
-            .omissions
-            .iter()
-            .chain(&plan.image.flaw)
-            .for_each(|what| log(Level::Warning, format_args!("{what}")));
         plan.write(may_format).map_err(|error| error.to_string())?;
         Ok(plan.image.backup)
     }
@@ -67,7 +64,7 @@ pub struct RestorePlan {
     /// Sentences on the preparations that the node still lacks for a restore.
     pub obstacles: Vec<String>,
     config: Config,
-    directory: PathBuf,
+    is_loss_accepted: bool,
 }
 
 impl RestorePlan {
@@ -130,7 +127,7 @@ impl RestorePlan {
             image,
             obstacles,
             config: config.clone(),
-            directory: directory.to_owned(),
+            is_loss_accepted: false,
         })
     }
 
@@ -146,14 +143,22 @@ impl RestorePlan {
         least.map_err(|error| BackupError::Unsuitable(error.to_string()))
     }
 
+    /// Lets [`RestorePlan::write`] restore the image in spite of its [losses](BackupImage::losses).
+    pub fn accept_loss(&mut self) {
+        self.is_loss_accepted = true;
+    }
+
     /// Makes the node's data directory, like [`Node::restore`].
     ///
     /// # Errors
-    /// If the data directory is not empty, the log has no room, or a file cannot be read or written. Also if the image
-    /// falls short or has a flaw, and would overwrite a used device.
+    /// If the data directory is not empty, the log has no room, or a file cannot be read or written.
+    /// [`BackupError::Loss`] if the image has losses that were not [accepted](RestorePlan::accept_loss).
     pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
         let RestorePlan { image, config, .. } = self;
         check_name(&image.backup, config).map_err(BackupError::Unsuitable)?;
+        if !self.is_loss_accepted {
+            image.check_losses()?;
+        }
         let restored = RestoredDirectory::begin(config).map_err(describe_refusal)?;
         let last = fill(self, restored.store, may_format).inspect_err(|_| restored.abandon())?;
         Ok(restored.finish(config, image.digest, image.backup.checksum(), last).map_err(|error| error.to_string())?)
@@ -263,14 +268,7 @@ fn describe_failure(plan: &RestorePlan, failure: RestoreFailure) -> String {
 
 /// Checks that the restore will succeed, because a used device may hold the only better copy of the data.
 fn check_overwrite(plan: &RestorePlan, claims: &ClaimedDevices) -> Result<(), String> {
-    let RestorePlan { image, config, directory, .. } = plan;
-    if image.falls_short || image.flaw.is_some() {
-        let mut moments = image.time.map(Moment::Time).into_iter().chain(image.stamp.map(Moment::Stamp));
-        let sound = moments.find(|it| BackupImage::open(directory, Some(*it)).is_ok_and(|image| image.flaw.is_none()));
-        let means = sound.map_or("a blank device".to_owned(), |moment| format!("`--through {moment}`"));
-        let why = image.flaw.as_deref().unwrap_or("this copy cannot restore its newest state");
-        return Err(format!("{why}; restore another backup, or accept this backup with {means}"));
-    }
+    let RestorePlan { image, config, .. } = plan;
     for lane in (0..config.lanes).map(LaneId) {
         let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
         if mib < plan.enough_mib {

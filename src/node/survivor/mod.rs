@@ -40,7 +40,8 @@ pub fn is_stopped(config: &Config) -> bool {
 /// Writes a backup of a stopped node to `directory`, which must be empty or missing. `config` may be that of any node
 /// of the cluster if `options` name the places. Changes nothing there, and keeps the node from starting meanwhile.
 ///
-/// The backup of a damaged log has every entry that is left. [`StoppedNode::damage`] names the others.
+/// The backup of a damaged log has every entry that is left. [`StoppedNode::damage`] names the others. Its restore
+/// then needs [consent](crate::node::restore::RestorePlan::accept_loss).
 ///
 /// # Errors
 /// If the node runs, a lane's directory is missing, a log belongs to another cluster, no checkpoint fits the log, or a
@@ -49,7 +50,7 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let (data_dir, logs) = open_places(config, &options.places)?;
     let mut output = BackupOutput::create(directory)?;
     output.has_bundles = config.engine.bundles;
-    let mut report = StoppedNode { node: logs[0].node.0, torn: Vec::new(), damage: Vec::new(), shard: Vec::new() };
+    let mut report = StoppedNode::of_node(logs[0].node.0);
     let mut logs = read_logs(config, data_dir.as_ref(), logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
     output.charters = shards.iter().map(|shard| shard.found.charter).collect();
@@ -73,7 +74,9 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
         }
     };
     let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
-    report_losses(&logs, &shards, covered, &mut report);
+    let has_lost_entries = report_losses(&logs, &shards, covered, &mut report);
+    let has_tables = checkpoint.is_some() || shards[..stream_count].iter().all(|it| it.before.index == Index::ZERO);
+    report.is_damage_harmless = !report.damage.is_empty() && !has_lost_entries && has_tables;
     report.shard = shards.iter().map(report_of).collect();
     copy_entries(&mut logs, &shards, &mut output)?;
     let backup = Backup::without_shards(config.cluster_id(), config.engine.streams, checkpoint.is_some());
@@ -125,17 +128,19 @@ fn copy_entries(
 }
 
 /// Names the damage and every range of needed entries that it has taken. Damage that has taken none is no news.
+/// Returns whether entries may be lost.
 fn report_losses(
     logs: &[SalvagedLog<ReadOnlyDisk>],
     shards: &[ShardPlan],
     covered: impl Fn(ShardId) -> Index,
     report: &mut StoppedNode,
-) {
-    let mut losses: Vec<String> = shards.iter().flat_map(|it| it.describe_losses(covered(it.found.shard))).collect();
+) -> bool {
+    let losses: Vec<String> = shards.iter().flat_map(|it| it.describe_losses(covered(it.found.shard))).collect();
     for (lane, log) in logs.iter().enumerate().filter(|_| !losses.is_empty()) {
         report.damage.extend(log.damage.iter().map(|what| format!("lane {lane}, {what}")));
     }
-    report.damage.append(&mut losses);
+    report.damage.extend_from_slice(&losses);
+    !losses.is_empty()
 }
 
 fn report_of(shard: &ShardPlan) -> StoppedShard {

@@ -67,7 +67,7 @@ fn command_outlasts_a_restart_and_a_restore() {
     assert_eq!(run(&lost, 0, "charter").0, expected);
     run(&lost, 0, "backup running");
     lost.kill(NodeId(1)).unwrap();
-    run(&lost, 0, "backup stopped");
+    run(&lost, 0, &format!("backup stopped --from {}", lost.config(NodeId(1)).data_dir.display()));
 
     for backup in ["running", "stopped"] {
         let mut restored = cluster("charter-restored", &shape);

@@ -74,7 +74,7 @@ fn full_backup_of_another_founding_is_left_out() {
 }
 
 #[test]
-fn short_backup_overwrites_a_device_only_with_its_moment() {
+fn short_backup_overwrites_a_device_only_with_consent() {
     let Some(device) = LoopDevice::attach(30, 512) else { return };
     start(&mut on_device("slip-former", &device));
     let before = fs::read(device.path()).unwrap();
@@ -82,9 +82,9 @@ fn short_backup_overwrites_a_device_only_with_its_moment() {
     let series = unpack_fixture(new.directory());
     edit_step(&series, 9, &[("crc", "9".to_owned())]);
     let command = format!("restore --format {}", series.display());
-    let printed = on(&new, 2, &command);
+    assert!(on(&new, 2, &command).contains("--accept-loss"));
     assert!(fs::read(device.path()).unwrap() == before);
-    on(&new, 0, &format!("{command} {}", printed.split('`').find(|it| it.starts_with("--through")).unwrap()));
+    on(&new, 0, &format!("{command} --accept-loss"));
 }
 
 #[test]

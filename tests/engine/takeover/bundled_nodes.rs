@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use plimsoll::CheckpointStore;
 use plimsoll::backup::Backup;
 use plimsoll::engine::SubmitFate;
-use plimsoll::node::Node;
+use plimsoll::node::restore::RestorePlan;
 
 use super::LONG_BYTES;
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
@@ -63,13 +63,16 @@ fn save(cluster: &Cluster, member: &Member) {
 }
 
 /// Restores a backup of a cluster with bundles. Returns the tables with which the new cluster's engine begins to lead.
-fn restored_tables(backup: &Path) -> Digest {
+fn restored_tables(backup: &Path, has_loss: bool) -> Digest {
     assert_eq!(Backup::load(backup).unwrap().format, 4);
     let plain = with_choice("bundles-plain", 1, false);
     let refused = run(&plain, NODE, &["restore", backup.to_str().unwrap()]);
     assert_printed(&refused, 2, &["the backup belongs to a cluster with engine.bundles = true", "`plimsoll import`"]);
     let cluster = with_choice("bundles-restored", 1, true);
-    Node::restore(backup, cluster.config(NODE), false).unwrap();
+    let mut plan = RestorePlan::new(backup, None, cluster.config(NODE)).unwrap();
+    assert_eq!(plan.image.losses.is_empty(), !has_loss, "{:?}", plan.image.losses);
+    plan.accept_loss();
+    plan.write(false).unwrap();
     assert_sound_with_version_5(&cluster, 1);
     let members = members(&cluster);
     leader(&members);
@@ -114,7 +117,7 @@ fn wrapped_log_restarts_takes_a_new_member_and_is_backed_up() {
     }
     for backup in [of_running, of_stopped] {
         assert!(Backup::load(&backup).unwrap().shard[0].first > 1);
-        assert_eq!(restored_tables(&backup), tables);
+        assert_eq!(restored_tables(&backup, false), tables);
     }
 }
 
@@ -145,7 +148,7 @@ fn damaged_bundles_are_repaired_from_peers() {
     let backup = cluster.directory().join("survivor");
     let from_disk = ["backup", backup.to_str().unwrap(), "--from", cluster.config(NODE).data_dir.to_str().unwrap()];
     assert_printed(&run(&cluster, NODE, &from_disk), 1, &["of shard 0 are lost"]);
-    assert_eq!(restored_tables(&backup), Digest::default());
+    assert_eq!(restored_tables(&backup, true), Digest::default());
 
     running = members(&cluster);
     assert_equal_tables(&running, 21);
@@ -175,7 +178,7 @@ fn backup_of_format_4_is_restored() {
     if std::env::var_os("PLIMSOLL_REWRITE_FORMATS").is_some() {
         assert_printed(&run(&cluster, NODE, &["backup", BACKUP_WITH_BUNDLES]), 0, &[]);
     }
-    assert_eq!(restored_tables(Path::new(BACKUP_WITH_BUNDLES)), running[0].digest());
+    assert_eq!(restored_tables(Path::new(BACKUP_WITH_BUNDLES), false), running[0].digest());
 }
 
 /// Runs a command of the manual's steps for the move. `step` counts only the commands of Plimsoll.

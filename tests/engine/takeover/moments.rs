@@ -198,9 +198,9 @@ fn restore_fails_if_no_engine_can_lead() {
     });
     mix(&early, &late);
     let new = with_streams("flawed-new", ClusterOptions { capacity_mib: 128, ..small(1, 2) });
-    for option in ["--dry-run", ""] {
+    for (option, code) in [("--dry-run", 1), ("", 2)] {
         let command = format!("restore {} --config {} {option}", early.display(), new.config_path(NODE).display());
-        assert!(plimsoll(1, &command).contains("no engine will lead"));
+        assert!(plimsoll(code, &command).contains("no engine will lead"));
     }
 
     let Some(device) = LoopDevice::attach(134, 512) else { return };
@@ -212,7 +212,7 @@ fn restore_fails_if_no_engine_can_lead() {
     });
     commit(&start_all(&former), 1, 3, 10);
     let command = format!("restore --format {} --config {}", early.display(), new.config_path(NODE).display());
-    assert!(plimsoll(2, &command).contains("no device was changed, because no engine will lead"));
+    assert!(plimsoll(2, &command).contains("no engine will lead"));
     assert_equal_tables(&start_all(&former), 3);
 }
 

@@ -124,7 +124,8 @@ fn node_refuses_the_checkpoints_of_an_earlier_cluster_with_its_name() {
     std::os::unix::fs::symlink(&volume, config.checkpoints()).unwrap();
     assert!(Node::start(config.clone()).unwrap_err().to_string().contains("checkpoints of another cluster"));
     let backup = cluster.directory().join("backup");
-    for arguments in [&["doctor"][..], &["backup", backup.to_str().unwrap()]] {
+    let from_disk = ["backup", backup.to_str().unwrap(), "--from", config.data_dir.to_str().unwrap()];
+    for arguments in [&["doctor"][..], &from_disk] {
         let mut command = std::process::Command::new(cluster.program());
         let output = command.args(arguments).arg("--config").arg(cluster.config_path(NODE)).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

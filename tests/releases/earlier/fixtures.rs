@@ -347,7 +347,8 @@ fn lose_entry(cluster: &mut Cluster) {
     }
     stop(cluster);
     erase(cluster, DAMAGED_LINES[1].trim_end().as_bytes(), 1);
-    assert_eq!(command(cluster, "backup backup").output().unwrap().status.code(), Some(1));
+    let from_disk = format!("backup backup --from {}", cluster.config(NODE).data_dir.display());
+    assert_eq!(command(cluster, &from_disk).output().unwrap().status.code(), Some(1));
 }
 
 fn list_records(cluster: &Cluster) {

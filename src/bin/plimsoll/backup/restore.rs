@@ -26,6 +26,9 @@ pub(crate) struct RestoreArguments {
     /// Overwrite the block devices for the log, whatever they hold
     #[arg(long)]
     format: bool,
+    /// Restore a backup that is known to lack data. Without this option, the command only names the loss
+    #[arg(long)]
+    accept_loss: bool,
     /// Check that the configuration suits the backup, say how much capacity that needs, and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -51,17 +54,16 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let through = through.map_err(CommandError)?;
     let find = if arguments.dry_run { RestorePlan::new } else { RestorePlan::begin };
     let plan = with_progress("checking the backup", || find(directory, through, &config));
-    let plan = plan.map_err(CommandError::new)?;
+    let mut plan = plan.map_err(CommandError::new)?;
+    if arguments.accept_loss {
+        plan.accept_loss();
+    }
     let stopped = StoppedNode::load(directory).map_err(CommandError)?;
     let RestorePlan { image, enough_mib, .. } = &plan;
-    image.omissions.iter().chain(&plan.obstacles).for_each(|what| print_error(&format!("warning: {what}")));
-    let mut result = image.flaw.as_ref().map_or(CommandResult::Passed, |flaw| {
-        print_error(&format!("{flaw}; restore another backup, or import this backup's checkpoint"));
-        CommandResult::Failed
-    });
-    if image.falls_short {
-        print_error("this copy cannot restore its newest state; use another copy, or accept the moment that it has");
-        result = CommandResult::Failed;
+    let omissions = image.omissions.iter().filter(|what| !image.losses.contains(what));
+    omissions.chain(&plan.obstacles).for_each(|what| print_error(&format!("warning: {what}")));
+    for what in image.losses.iter().filter(|_| arguments.accept_loss) {
+        print_error(&format!("accepted loss: {what}"));
     }
     let capacity_mib = match plan.capacity_mib() {
         Err(BackupError::Files(what)) => {
@@ -80,7 +82,9 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
         print_line(&format!("the backup{made} needs a log.capacity_mib of up to {enough_mib}; this node has {has}"));
     }
     if arguments.dry_run {
-        return Ok(if is_enough { result } else { CommandResult::Failed });
+        let loss = image.check_losses().err().filter(|_| !arguments.accept_loss);
+        loss.iter().for_each(|loss| print_error(&loss.to_string()));
+        return Ok(if is_enough && loss.is_none() { CommandResult::Passed } else { CommandResult::Failed });
     }
     let content = describe(&image.backup);
     with_progress(&format!("restoring {content}"), || plan.write(arguments.format)).map_err(CommandError::new)?;
@@ -93,7 +97,7 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     if let Some(stopped) = &stopped {
         print_stopped(&image.backup, stopped);
     }
-    Ok(result)
+    Ok(CommandResult::Passed)
 }
 
 fn describe_moment(image: &BackupImage) -> String {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use plimsoll::backup::{self, BackupError, Moment, MomentRange};
+use plimsoll::backup::{self, BackupError, BackupImage, Moment, MomentRange};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
 use plimsoll::node::follow::{self, FollowOptions};
@@ -78,7 +78,8 @@ fn ends(range: &MomentRange) -> [Option<[String; 2]>; 2] {
     [times, range.stamps.as_ref().map(|it| [it.start(), it.end()].map(ToString::to_string))]
 }
 
-/// Prints the moments that can be restored. Fails if there is none, or if it `verifies` and finds damage.
+/// Prints the moments that can be restored. Fails if there is none, or if it `verifies` and finds damage
+/// or a loss.
 pub(super) fn list(directory: &Path, verifies: bool, as_json: bool) -> Result<CommandResult, CommandError> {
     let list =
         with_progress("reading the backup", || backup::moments(directory, verifies)).map_err(CommandError::new)?;
@@ -101,6 +102,8 @@ pub(super) fn list(directory: &Path, verifies: bool, as_json: bool) -> Result<Co
         print_error("the backup has no moments to choose from; `plimsoll restore --dry-run` shows whether it restores");
     } else if verifies && !list.damage.is_empty() {
         print_error("the backup is incomplete or damaged, and restores only these moments; copy the named files again");
+    } else if verifies && let Err(error) = BackupImage::open(directory, None).and_then(|last| last.check_losses()) {
+        print_error(&error.to_string());
     } else {
         if verifies {
             print_line("all files of the backup are sound, and it restores these moments");
