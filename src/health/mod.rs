@@ -64,6 +64,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     verdict.blame(Problem::CertificateExpires, evidence.expiring);
     verdict.blame(Problem::EarlierRelease, evidence.below_level());
     assess_disks(evidence, &mut verdict);
+    verdict.note(Problem::CharterLost, evidence.reports().any(|report| report.has(Symptom::CharterLost)));
     match evidence.best_witness() {
         Some(leader) if leader.leads() => assess_leader(evidence, leader, &mut verdict),
         Some(follower) => {

@@ -105,6 +105,7 @@ problems! {
     CheckpointFailed Warning "checkpoint_failed" "gets no checkpoint, because its engine's `save` fails, hangs or is missing. The engine's log has the error; mend that before the log is full"
     CheckpointLost Warning "checkpoint_lost" "has lost a checkpoint, and no other has replaced it yet. Stop no engine before `plimsoll checkpoint` has succeeded"
     ShardTaken Warning "shard_taken" "has an engine that cannot lead, because its `streams` reach a shard of a state machine or of Kafka. `plimsoll charter` shows that shard. Use fewer streams, or copy its data and free it with `plimsoll charter --give-up`"
+    CharterLost Warning "charter_lost" "must keep every record, because the rule for dropping records was lost with the nodes' journals. Start all nodes. If this lasts, state the rule again with `plimsoll charter --reclaim saved`, or with `--reclaim oldest --force`; `--shard` limits that to one shard"
     ReclaimDiffers Warning "reclaim_differs" "has another log.reclaim than the cluster, or was not heard since the files began to differ. The rule that keeps more holds meanwhile. Give all members the same value, and restart the changed nodes in turn"
     MachineFull Warning "machine_full" "has a state machine that fills its share of the log, and takes only deletions. Delete keys, store its state with `plimsoll kv store`, or raise log.capacity_mib"
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"

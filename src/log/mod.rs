@@ -88,6 +88,8 @@ pub(crate) use self::format::bundle;
 pub(crate) use self::format::members::MembersHistory;
 pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) use self::journal::first_journal;
 use self::keeper::SpaceKeeper;
 #[cfg(feature = "node")]
 pub(crate) use self::keeper::room::record_bytes_max;

@@ -5,7 +5,7 @@ use super::environment::Environment;
 use super::simulator::Simulator;
 use crate::io::JournalWrite;
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::{Log, RecoveredShard};
+use crate::log::{Log, LogOptions, RecoveredShard, first_journal};
 use crate::types::random::{Random, mix};
 
 /// Minimum length of a copy. It is small, so that snapshots are frequent.
@@ -14,8 +14,8 @@ const COPY_BYTES_MIN: usize = 6 * BLOCK_BYTES_MAX;
 /// The unit that a device writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// The share of starts at which a run's nodes have lost both copies, in parts per million. A run draws one of these.
-/// An upgrade has the same effect.
+/// The share of starts at which a run's nodes have no journal, as after an upgrade, in parts per million. A run draws
+/// one of these. Only a [run with an operator](super::charters) loses journals, because a loss can need a command.
 const LOSSES_PPM: [u32; 4] = [0, 0, 300_000, 1_000_000];
 
 /// The share of starts at which one copy is damaged, in parts per million.
@@ -28,16 +28,30 @@ pub(super) struct JournalCopies {
     covers_all: bool,
     /// Whether both copies have had a write of such a journal. Every later start must then find that journal.
     is_established: bool,
+    /// Whether a start has written the first journal.
+    has_begun: bool,
 }
 
 impl Default for JournalCopies {
     fn default() -> JournalCopies {
         let copies = [vec![0; COPY_BYTES_MIN], vec![0; COPY_BYTES_MIN]];
-        JournalCopies { copies, covers_all: false, is_established: false }
+        JournalCopies { copies, covers_all: false, is_established: false, has_begun: false }
     }
 }
 
 impl JournalCopies {
+    /// Loses both copies.
+    pub(super) fn lose(&mut self) {
+        *self = JournalCopies { has_begun: self.has_begun, ..JournalCopies::default() };
+    }
+
+    /// Writes the first journal, unless an earlier start has done so.
+    fn begin(&mut self, options: &LogOptions) {
+        if !core::mem::replace(&mut self.has_begun, true) {
+            self.write_copy(0, 0, &first_journal(options.cluster, options.node, options.lane));
+        }
+    }
+
     fn write_copy(&mut self, copy: usize, offset: usize, bytes: &[u8]) {
         let held = &mut self.copies[copy];
         held.resize(held.len().max(offset + bytes.len()), 0);
@@ -87,6 +101,8 @@ impl Simulator {
     /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it.
     pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
         self.env.borrow_mut().damage_journal(node);
+        let options = self.log_options(node);
+        self.env.borrow_mut().nodes[node].disk.journal.begin(&options);
         let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
         let covered = log.open_journal(copies.each_ref().map(Vec::as_slice), shards);
         let env = &mut *self.env.borrow_mut();

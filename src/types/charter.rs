@@ -153,12 +153,32 @@ impl Charter {
         self.revision > 0
     }
 
+    /// Returns whether the shard's rule was lost with the journals. The shard then keeps all that any rule could keep.
+    ///
+    /// No other charter is disputed although the files have agreed on "saved". Release 0.1.3 takes a lost charter for a
+    /// pinned charter.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_disputed && self.files_keep
+    }
+
+    /// Returns this charter with a [lost](Charter::is_lost) rule.
+    pub(crate) fn lost(self) -> Charter {
+        Charter { keeps: true, is_disputed: true, files_keep: true, has_saved: false, is_pinned: true, ..self }
+    }
+
+    /// Returns whether a journal must hold the charter. A node derives any other charter again at each start.
+    pub(crate) fn is_journaled(&self) -> bool {
+        self.is_declared() || self.is_lost()
+    }
+
     /// Returns the shard's rule. [`KeepRule::Checkpointed`] also lets released records go.
     pub(crate) fn rule(&self) -> KeepRule {
         match self.purpose {
             Purpose::Partition | Purpose::Catalog => KeepRule::Released,
             _ if !self.keeps && !self.is_disputed => KeepRule::Oldest,
             Purpose::Machine => KeepRule::Released,
+            // The shard may belong to a machine or to Kafka, whose records no checkpoint holds.
+            Purpose::Open if self.is_lost() => KeepRule::Released,
             _ => KeepRule::Checkpointed,
         }
     }
@@ -168,8 +188,12 @@ impl Charter {
         if self.purpose.releases_by_itself() { Index(u64::MAX) } else { self.given_up }
     }
 
-    /// Returns the charter that these files ask for. Only a new value in all files replaces the rule.
+    /// Returns the charter that these files ask for. Only a new value in all files replaces the rule, and only a
+    /// command replaces a lost rule.
     pub(crate) fn with_files(self, StatedFiles { any_keeps, any_drops, is_complete }: StatedFiles) -> Charter {
+        if self.is_lost() {
+            return self;
+        }
         let is_unanimous = is_complete && any_keeps != any_drops;
         if !self.is_declared() || is_unanimous && any_keeps != self.files_keep {
             let keeps = any_keeps || self.is_pinned;

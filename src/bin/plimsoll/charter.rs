@@ -19,8 +19,9 @@ pub(crate) struct Arguments {
     /// Shard to show or change [default: show all]
     #[arg(long)]
     shard: Option<u32>,
-    /// Give the shard this value of log.reclaim instead of the value in the files
-    #[arg(long, value_name = "RULE", requires = "shard", ignore_case = true)]
+    /// Give the shard this value of log.reclaim instead of the value in the files. Without --shard, give it to all
+    /// shards whose rule is lost
+    #[arg(long, value_name = "RULE", ignore_case = true)]
     reclaim: Option<ReclaimArg>,
     /// Release all records of a state machine or of a former Kafka shard, and open the shard
     #[arg(long, requires = "shard", conflicts_with = "reclaim")]
@@ -40,16 +41,19 @@ enum ReclaimArg {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let (mut client, options) = arguments.target.connect()?;
-    let Some(shard) = arguments.shard.map(ShardId) else {
-        let shards = 0..client.shards();
-        let overview = Overview::collect(&mut client, shards.clone(), options.deadline);
-        print_line(&describe(&overview, shards));
-        return Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed });
-    };
     let change = match arguments.reclaim {
         Some(ReclaimArg::Saved) => Some(CharterChange::Keep),
         Some(ReclaimArg::Oldest) => Some(CharterChange::DropOldest),
         None => arguments.give_up.then_some(CharterChange::GiveUp),
+    };
+    let Some(shard) = arguments.shard.map(ShardId) else {
+        if let Some(change) = change {
+            return state_lost_rules(&mut client, change, arguments.force, options.deadline);
+        }
+        let shards = 0..client.shards();
+        let overview = Overview::collect(&mut client, shards.clone(), options.deadline);
+        print_line(&describe(&overview, shards));
+        return Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed });
     };
     let mut charter = read(&mut client, shard, options.deadline)?;
     let was_open = charter.purpose == Purpose::Open;
@@ -70,6 +74,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     Ok(CommandResult::Passed)
 }
 
+/// Gives a rule to each shard whose rule is lost.
+fn state_lost_rules(
+    client: &mut Client,
+    change: CharterChange,
+    is_forced: bool,
+    timeout: Duration,
+) -> Result<CommandResult, CommandError> {
+    let mut has_changed = false;
+    for shard in (0..client.shards()).map(ShardId) {
+        let charter = read(client, shard, timeout)?;
+        if charter.is_lost {
+            check(charter, change, is_forced).map_err(CommandError::context(format!("shard {shard} is unchanged")))?;
+            client.change_charter(shard, change, timeout).map_err(|error| explain(shard, charter, &error))?;
+            print_line(&format!("shard {shard}: {}", read(client, shard, timeout)?));
+            has_changed = true;
+        }
+    }
+    if !has_changed {
+        return Err(CommandError::new("no shard has lost its rule; name the shard to change with --shard"));
+    }
+    Ok(CommandResult::Passed)
+}
+
 fn read(client: &mut Client, shard: ShardId, timeout: Duration) -> Result<ShardCharter, CommandError> {
     let charter = client.charter(shard, timeout)?;
     charter.ok_or_else(|| {
@@ -84,10 +111,10 @@ fn check(charter: ShardCharter, change: CharterChange, is_forced: bool) -> Resul
         _ if charter.awaits_upgrade => {
             "its leader runs release 0.1.3, and waits for the other members. Upgrade all nodes".to_owned()
         }
-        (CharterChange::DropOldest, Purpose::Partition | Purpose::Catalog) => {
+        (CharterChange::DropOldest, Purpose::Partition | Purpose::Catalog) if !charter.is_lost => {
             format!("it is for {owner}. Shorten the retention.ms of a topic instead")
         }
-        (CharterChange::DropOldest, Purpose::Takeover) => format!(
+        (CharterChange::DropOldest, Purpose::Takeover) if !charter.is_lost => format!(
             "it is for {owner}, which needs the records after its checkpoint. To free space, run `plimsoll checkpoint`"
         ),
         (CharterChange::GiveUp, Purpose::Writer | Purpose::Stream | Purpose::Takeover) => {

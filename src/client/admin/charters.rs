@@ -21,6 +21,9 @@ pub struct ShardCharter {
     pub rule: KeepRule,
     /// Whether the charter takes no change, because a member holds the way back to a release without charters.
     pub awaits_upgrade: bool,
+    /// Whether the nodes have lost the rule with their journals. The shard keeps every record until
+    /// [`Client::change_charter`] states a rule.
+    pub is_lost: bool,
 }
 
 impl ShardCharter {
@@ -38,6 +41,7 @@ impl ShardCharter {
             purpose: if is_kept_free { Purpose::Partition } else { charter.purpose },
             rule,
             awaits_upgrade,
+            is_lost: charter.is_lost(),
         })
     }
 }
@@ -45,7 +49,8 @@ impl ShardCharter {
 impl fmt::Display for ShardCharter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let caveat = if self.awaits_upgrade { "; it takes no change until all nodes are upgraded" } else { "" };
-        write!(f, "{}, {}{caveat}", self.purpose.name(), self.rule)
+        let loss = if self.is_lost { "; its own rule is lost" } else { "" };
+        write!(f, "{}, {}{caveat}{loss}", self.purpose.name(), self.rule)
     }
 }
 

@@ -181,7 +181,9 @@ impl LaneRepairs {
             let misses_epochs = is_any_scan_stuck(cx) && cx.is_stream(shard.id);
             if !misses_epochs && overdue.iter().all(|damage| damage.shard != shard.id) {
                 // After its repair, this node may be the only one that can win an election.
-                shard.raft.abstain_until(cx.now);
+                if !shard.keeper.awaits_charter() {
+                    shard.raft.abstain_until(cx.now);
+                }
                 continue;
             }
             // A resting shard reports nothing.

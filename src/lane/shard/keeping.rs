@@ -18,6 +18,9 @@ use crate::watermark::REGISTRY_SHARD;
 use crate::wire::charter::CharterNote;
 use crate::wire::client::{CharterChange, Outcome, Request, StreamRequest};
 
+/// Election timeouts for which a node without its charter leaves the elections to its peers.
+const ABSTAIN_TIMEOUTS: u32 = 3;
+
 impl Shard {
     #[cold]
     pub(super) fn keep_facts<P: Platform>(&self, cx: &Context<P>) -> KeepFacts {
@@ -25,6 +28,7 @@ impl Shard {
         KeepFacts {
             node: cx.options.node,
             leads: self.raft.role() == Role::Leader,
+            leader: self.raft.leader(),
             term: self.raft.term(),
             last: self.raft.last().index,
             members: self.raft.members().all().union(NodeSet::from_iter([cx.options.node])),
@@ -68,6 +72,11 @@ impl Shard {
             self.store_charter(cx);
         }
         cx.enforce_charter(self.id, self.keeper.in_force());
+        // A leader that still has the charter can pass it on. Its time begins when an election becomes possible.
+        let present = facts.voters.intersection(facts.connected.union(NodeSet::from_iter([facts.node])));
+        if self.keeper.awaits_charter() && present.len() < facts.voters.majority() {
+            self.raft.abstain_until(cx.now.plus(ABSTAIN_TIMEOUTS * cx.options.election_timeout));
+        }
         has_changed
     }
 

@@ -126,7 +126,8 @@ impl<D: Disk> Log<D> {
     }
 
     /// Lets a log that has just opened keep a journal. `copies` are the present contents of both copies. They must be
-    /// durable, and without frames if the log was written without them since.
+    /// durable, and without frames if the log was written without them since. Without a readable journal,
+    /// each shard that may have had an entry gets a [lost](Charter::is_lost) charter.
     ///
     /// Updates the votes in `recovered`. Returns the number of shards that the copies have covered.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
@@ -138,10 +139,13 @@ impl<D: Disk> Log<D> {
                 log.vote = vote;
                 *shard = self.repairer.doubts().recovered_shard(log);
             }
+            if covered.is_none() && (log.last.index.0 > 0 || log.is_in_doubt) {
+                log.retention.charter = Charter::default().lost();
+            }
             journal.cover(position, log);
         }
         self.write_journal();
-        covered
+        covered.unwrap_or(0)
     }
 
     /// Returns whether the journal covers the shard, so that no hole has taken its vote.

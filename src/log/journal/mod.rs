@@ -73,8 +73,8 @@ impl LogJournal {
     }
 
     /// Reads the present contents of both copies, and gives the shards their charters. Returns the number of shards
-    /// that the copies cover.
-    pub(super) fn open(&mut self, copies: [&[u8]; 2], shards: &mut Shards) -> usize {
+    /// that the copies cover, or `None` if the journal is lost.
+    pub(super) fn open(&mut self, copies: [&[u8]; 2], shards: &mut Shards) -> Option<usize> {
         assert!(self.shards.is_empty(), "a journal opens once");
         let (number, facts) = frames::read(&self.owner, copies);
         let [first, second] = copies.map(|copy| frames::readable_through(&self.owner, copy));
@@ -82,10 +82,10 @@ impl LogJournal {
         self.order = if first >= second { [1, 0] } else { [0, 1] };
         self.len_bytes = copies[0].len().max(copies[1].len());
         self.shards.resize(shards.logs.len(), None);
-        self.replay(&facts.unwrap_or_default(), shards);
+        let is_whole = facts.is_some_and(|facts| self.replay(&facts, shards));
         // A snapshot also renews a damaged copy.
         self.request_snapshot();
-        self.shards.iter().flatten().count()
+        is_whole.then(|| self.shards.iter().flatten().count())
     }
 
     /// Returns the vote with which a shard in doubt enters the journal's term, if its log lacks the journal's vote. In
@@ -120,7 +120,7 @@ impl LogJournal {
 
     /// Notes the shard's present charter.
     pub(super) fn note_charter(&mut self, log: &ShardLog) {
-        if log.charter().is_declared() && !self.shards.is_empty() {
+        if log.charter().is_journaled() && !self.shards.is_empty() {
             JournalFact::Charter(log.charter()).encode(log.shard, &mut self.pending);
             self.hold_next_batch();
         }
@@ -218,7 +218,7 @@ impl LogJournal {
     fn snapshot(&mut self, shards: &Shards) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (facts, log) in self.shards.iter_mut().zip(&shards.logs) {
-            if log.retention.charter.is_declared() {
+            if log.retention.charter.is_journaled() {
                 JournalFact::Charter(log.retention.charter).encode(log.shard, &mut bytes);
             }
             let Some(facts) = facts else { continue };
@@ -230,8 +230,9 @@ impl LogJournal {
         bytes
     }
 
-    /// Replays the facts that the copies hold. Covers no shard if they are incomplete, or older than the log.
-    fn replay(&mut self, mut bytes: &[u8], shards: &mut Shards) {
+    /// Replays the facts that the copies hold. Returns false and covers no shard if they are incomplete, or older than
+    /// the log.
+    fn replay(&mut self, mut bytes: &[u8], shards: &mut Shards) -> bool {
         while let Some((shard, fact)) = JournalFact::decode(&mut bytes) {
             match (shards.find(shard), fact) {
                 (Some(position), JournalFact::Charter(charter)) => shards.logs[position].retention.charter = charter,
@@ -244,8 +245,21 @@ impl LogJournal {
         };
         if !bytes.is_empty() || self.shards.iter().zip(&shards.logs).any(is_older) {
             self.shards.fill(None);
+            return false;
         }
+        true
     }
+}
+
+/// Returns the first bytes of a copy without facts. A log that has never had a journal starts with this copy, because a
+/// log without any copy has lost its charters.
+#[cfg(any(feature = "node", feature = "sim"))]
+pub(crate) fn first_journal(cluster: crate::types::ClusterId, node: NodeId, lane: crate::types::LaneId) -> Vec<u8> {
+    let owner = LogIdentity { cluster: cluster.0, node: node.0, lane: lane.0, log_id: None };
+    let mut copy = frames::encode(&owner, 0, FactsKind::Snapshot, &[]);
+    // Zeros state that no further frame was written.
+    copy.resize(copy.len() + FRAME_ALIGNMENT, 0);
+    copy
 }
 
 /// Returns the terms that these copies of a journal know of each shard, and gives the shards their charters.

@@ -36,7 +36,8 @@ pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) 
     // Kafka has the last shards, so the search for earlier topics ends at the first shard of other clients.
     let mut may_be_kafka = true;
     for shard in Vec::from_iter(config.shards_of(lane)).into_iter().rev() {
-        if !log.shard(shard).charter().is_declared() {
+        // A lost charter may have replaced the restored charter.
+        if !log.shard(shard).charter().is_journaled() {
             log.set_charter(shard, restored[shard.0 as usize]);
         }
         let charter = log.shard(shard).charter();

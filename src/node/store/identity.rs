@@ -215,7 +215,7 @@ impl DataDir {
         let restored = (identity.backup != 0).then(|| settings.restored_from(identity.backup).checksum());
         let founding = SharedFounding::load(config, restored, &mut peers)?;
         sort_checkpoints(config, false)?;
-        journal::remove_stale(&path, config.lanes)?;
+        journal::prepare(config)?;
         if holds::end_expired(&path).map_err(|error| StartError::data_dir(&path, "cannot remove way-back", error))? {
             crate::logging::log_info(format_args!("the hold for a release before 0.1.3 has ended with this upgrade"));
         }

@@ -1,10 +1,11 @@
 //! A further run in which the nodes have unequal files, and shards of all purposes share one small log.
 //!
-//! An operator slips in one file at a time, changes all files, and changes charters by command. The run notes which
-//! shards may thus drop their oldest records, without a look at any charter. The oracle checks each drop
-//! against that. A node has an engine or writers, never both, so half of the runs have an engine.
+//! An operator slips in one file at a time, changes all files, and changes charters by command. Nodes lose their
+//! journals. The run notes which shards may thus drop their oldest records, without a look at any charter. The oracle
+//! checks each drop against that. A node has an engine or writers, never both, so half of the runs have an engine.
 
 mod files;
+mod journals;
 mod users;
 
 pub(super) use self::files::NodeFile;
@@ -96,10 +97,11 @@ impl CharterRun {
         self.correct_files();
         self.await_agreement();
         for _ in 0..self.random.between(6, 16) {
-            match self.random.below(8) {
+            match self.random.below(9) {
                 0..=2 => self.slip(),
                 3 => self.change_all_files(),
                 4..=5 => self.command(),
+                6 => self.lose_journals(),
                 _ => {}
             }
             for _ in 0..self.random.below(3) {
@@ -113,6 +115,7 @@ impl CharterRun {
         }
         self.correct_files();
         self.await_agreement();
+        self.check_no_loss("at the end of the run");
         self.check_service();
     }
 

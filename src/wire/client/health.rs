@@ -41,6 +41,8 @@ pub(crate) enum Symptom {
     AcceptsStates = 17,
     /// The shard is shard 0, and an engine of the cluster has held a lease.
     HasTakeover = 18,
+    /// The shard's rule for keeping records was lost with a journal.
+    CharterLost = 57,
     /// The node knows [`super::Request::Shrink`].
     AcceptsShrinks = 19,
     /// The shard is reserved for the node's Kafka gateway.

@@ -81,7 +81,60 @@ fn command_outlasts_a_restart_and_a_restore() {
         run(&restored, 0, "charter --shard 0 --reclaim oldest --force");
         restart(&mut restored);
         await_charter(&restored, DROPS);
+        // The backup's rules are outdated.
+        lose_journals(&mut restored, &[1]);
+        await_findings(&restored, &[("charter_lost", &[])]);
     }
+}
+
+/// Restarts all nodes, and these nodes without their journals.
+fn lose_journals(cluster: &mut Cluster, ids: &[u32]) {
+    for id in cluster.ids() {
+        cluster.kill(id).unwrap();
+        for copy in ["a", "b"].into_iter().filter(|_| ids.contains(&id.0)) {
+            std::fs::remove_file(cluster.config(id).data_dir.join(format!("journal-0000-{copy}"))).unwrap();
+        }
+    }
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+}
+
+#[test]
+fn records_stay_without_journals_until_a_peer_or_a_command_states_the_rules() {
+    let mut cluster = start("charter-lost", &ClusterOptions { tune: drop_oldest, ..short_log(3) });
+    run(&cluster, 0, "charter --shard 0 --reclaim saved");
+    let record = append_record(&cluster);
+    let expected = format!("shard 0: {KEEPS}\nshard 1: {DROPS}\n");
+    assert!(run(&cluster, 2, "charter --reclaim saved").1.contains("no shard has lost its rule"));
+    lose_journals(&mut cluster, &[1]);
+    await_findings(&cluster, &[]);
+    assert_eq!(run(&cluster, 0, "charter").0, expected);
+
+    lose_journals(&mut cluster, &[1, 2, 3]);
+    restart(&mut cluster);
+    let (_, status) = await_findings(&cluster, &[("charter_lost", &[])]);
+    assert!(status.to_string().contains("`plimsoll charter --reclaim saved`"), "{status}");
+    assert_eq!(run(&cluster, 0, "charter").0, format!("shards 0 to 1: {KEEPS}; its own rule is lost\n"));
+    assert!(run(&cluster, 2, "charter --reclaim oldest").1.contains("add --force"));
+    run(&cluster, 0, "charter --shard 0 --reclaim saved");
+    assert_eq!(run(&cluster, 0, "charter --reclaim oldest --force").0, format!("shard 1: {DROPS}\n"));
+    await_findings(&cluster, &[]);
+    wrap_around(&cluster);
+    assert!(cluster.ids().into_iter().all(|id| first_entry(&cluster, id) <= record));
+    assert_eq!(run(&cluster, 0, "charter").0, expected);
+}
+
+#[test]
+fn directory_of_a_release_without_journals_has_lost_no_rule() {
+    let mut cluster = start("charter-earlier", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
+    append_record(&cluster);
+    cluster.kill(NodeId(1)).unwrap();
+    // Releases up to 0.1.2 write this number without a sign.
+    let file = cluster.config(NodeId(1)).data_dir.join("incarnation");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace('+', "")).unwrap();
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    await_charter(&cluster, DROPS);
 }
 
 #[test]

@@ -9,12 +9,16 @@
 //!
 //! A note also follows each sketch with a base. The receiver needs a charter or another node's file to tell whether it
 //! may begin with that base, and the shard may have no leader until it has done so.
+//!
+//! [`recall`] has the rule for a node that has lost its journal.
 
+mod recall;
 pub(super) mod releases;
 mod requests;
 pub(super) mod rule;
 pub(in crate::lane) mod table;
 
+use self::recall::CharterWitnesses;
 use self::rule::{KeepFacts, MemberFiles, ShardCharters};
 use crate::types::{Charter, KeepRule, NodeId, NodeSet, Purpose, ShardId};
 use crate::wire::charter::CharterNote;
@@ -25,6 +29,7 @@ use crate::wire::client::{HealthReport, Symptom};
 pub(crate) struct ShardKeeper {
     charters: ShardCharters,
     files: MemberFiles,
+    witnesses: CharterWitnesses,
     /// The peers that have the held charter.
     informed: NodeSet,
     /// The informed peers that wait for no answer.
@@ -43,6 +48,11 @@ impl ShardKeeper {
         &self.charters.in_force
     }
 
+    /// Returns whether this node has lost the charter with its journal, and has no version since.
+    pub(crate) fn awaits_charter(&self) -> bool {
+        self.held().is_lost() && !self.held().is_declared()
+    }
+
     /// Takes the stored charter, and the settings of this node's file. A review must follow.
     pub(super) fn load(&mut self, stored: Charter, own: NodeId, file_keeps: bool, file_reserves: bool) {
         self.charters.held = stored;
@@ -51,7 +61,10 @@ impl ShardKeeper {
 
     /// Takes a peer's note. Returns whether it has a newer version. A review must follow.
     pub(super) fn on_note(&mut self, from: NodeId, note: CharterNote) -> bool {
-        let is_newer = note.charter.is_declared() && note.charter > self.held();
+        if self.awaits_charter() {
+            self.witnesses.note(from, note.charter);
+        }
+        let is_newer = note.charter.is_declared() && note.charter > self.held() && !self.awaits_charter();
         if is_newer {
             self.hold(ShardCharters { held: note.charter, ..self.charters });
         }
@@ -64,7 +77,8 @@ impl ShardKeeper {
 
     /// Brings the charter up to date with the files and the shard's use. Returns whether the held charter has changed.
     pub(super) fn review(&mut self, facts: &KeepFacts, is_saved: impl FnOnce() -> bool) -> bool {
-        self.hold(rule::decide(self.held(), &self.files, facts, is_saved))
+        let held = if self.awaits_charter() { self.witnesses.recall(self.held(), facts) } else { self.held() };
+        self.hold(rule::decide(held, &self.files, facts, is_saved))
     }
 
     /// As leader, writes the next version. Before the first version, changes the derived charter instead.
@@ -129,7 +143,8 @@ impl ShardKeeper {
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && facts.serves_engine);
         report.note(Symptom::ExpectsCheckpoints, facts.expects_checkpoints());
         report.note(Symptom::AcceptsStates, self.accepts_states(facts));
-        if facts.leads {
+        report.note(Symptom::CharterLost, held.is_lost());
+        if facts.leads && !held.is_lost() {
             let other = if held.files_keep { self.files.dropping() } else { self.files.keeping };
             let other = other.intersection(facts.members);
             let absent = facts.members.difference(report.connected).without(facts.node);

@@ -65,15 +65,18 @@ impl ShardKeeper {
     ) -> Result<(Option<Charter>, Index), Outcome> {
         let held = self.held();
         let owner = self.in_force().purpose;
+        let files_keep = self.files.dropping().intersection(facts.members).is_empty();
+        // A command for the rule also ends its loss.
+        let stated = if held.is_lost() { Charter { is_disputed: false, files_keep, ..held } } else { held };
         let next = match change {
             CharterChange::Claim if owner == Purpose::Machine => return Ok((None, Index::ZERO)),
             CharterChange::Claim => return Err(Outcome::Accepted),
             _ if !has_journal => return Err(Outcome::Invalid),
             _ if !held.is_declared() => return Err(Outcome::Busy(BusyReason::Earlier)),
-            CharterChange::Keep => Charter { keeps: true, is_pinned: true, ..held },
+            CharterChange::Keep => Charter { keeps: true, is_pinned: true, ..stated },
             // A takeover saves checkpoints only for a log that waits for them.
-            CharterChange::DropOldest if !owner.is_kafka() && owner != Purpose::Takeover => {
-                Charter { keeps: false, is_pinned: false, has_saved: false, ..held }
+            CharterChange::DropOldest if held.is_lost() || !owner.is_kafka() && owner != Purpose::Takeover => {
+                Charter { keeps: false, is_pinned: false, has_saved: false, ..stated }
             }
             CharterChange::GiveUp if owner == Purpose::Open => held,
             CharterChange::GiveUp if owner.releases_by_itself() && !self.is_reserved_anywhere(facts) => {
@@ -87,7 +90,9 @@ impl ShardKeeper {
 
     /// Returns whether the shard refuses plain records, because a takeover's checkpoint would drop them unsaved.
     pub(crate) fn refuses_plain_records(&self, expects_takeover: bool) -> bool {
-        expects_takeover && self.in_force().rule() == KeepRule::Checkpointed
+        let charter = self.in_force();
+        let may_be_checkpointed = charter.is_lost() && charter.purpose == Purpose::Open;
+        expects_takeover && (charter.rule() == KeepRule::Checkpointed || may_be_checkpointed)
     }
 
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, shard 0

@@ -7,6 +7,8 @@ use crate::types::{Charter, Index, NodeId, NodeSet, Purpose, StatedFiles, Term};
 pub(crate) struct KeepFacts {
     pub(crate) node: NodeId,
     pub(crate) leads: bool,
+    /// The leader of the node's term, if the node knows it.
+    pub(crate) leader: Option<NodeId>,
     pub(crate) term: Term,
     pub(crate) last: Index,
     /// The members, and this node.

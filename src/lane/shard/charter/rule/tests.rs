@@ -1,5 +1,6 @@
 //! Tables of cases for [`decide`]. Node 1 decides, as one of three voters.
 
+use super::super::recall::CharterWitnesses;
 use super::*;
 use crate::types::KeepRule::{self, Checkpointed, Oldest, Released};
 
@@ -21,6 +22,7 @@ fn leader() -> KeepFacts {
     KeepFacts {
         node: NodeId(1),
         leads: true,
+        leader: Some(NodeId(1)),
         term: Term(7),
         last: Index(100),
         members: nodes(&[1, 2, 3]),
@@ -41,7 +43,7 @@ fn leader() -> KeepFacts {
 }
 
 fn follower() -> KeepFacts {
-    KeepFacts { leads: false, ..leader() }
+    KeepFacts { leads: false, leader: None, ..leader() }
 }
 
 /// Returns a first version on which all files have agreed.
@@ -136,4 +138,42 @@ fn first_checkpoint_of_a_takeover_makes_its_streams_keep_records() {
         ("raw stream", oldest, "ooo", raw,      Oldest,       2),
         ("no stream",  oldest, "ooo", beside,   Oldest,       1),
     ]);
+}
+
+#[test]
+fn no_file_and_no_checkpoint_lets_records_go_under_a_lost_charter() {
+    let lost = declared(false).lost();
+    let engine = KeepFacts { serves_engine: true, ..leader() };
+    let stream = KeepFacts { is_registered: true, ..engine };
+    #[rustfmt::skip]
+    check(true, &[
+        ("not yet declared", Charter::default().lost(), "ooo", follower(), Released,     0),
+        ("all files drop",   lost,                      "ooo", leader(),   Released,     1),
+        ("beside an engine", lost,                      "sss", engine,     Released,     1),
+        ("a stream",         lost,                      "ooo", stream,     Checkpointed, 2),
+    ]);
+}
+
+#[test]
+fn lost_charter_returns_from_the_leader_or_from_voters_in_every_majority() {
+    let unknown = Charter::default().lost();
+    let outdated = declared(false);
+    let pinned = Charter { keeps: true, is_pinned: true, ..outdated }.next_version(Term(5));
+    let led = KeepFacts { leader: Some(NodeId(2)), ..follower() };
+    let recall = |stated: [Charter; 2], facts: &KeepFacts| {
+        let mut witnesses = CharterWitnesses::default();
+        for (node, charter) in [2, 3].map(NodeId).into_iter().zip(stated) {
+            witnesses.note(node, charter);
+        }
+        witnesses.recall(unknown, facts)
+    };
+    assert_eq!(recall([pinned, unknown], &led), pinned);
+    assert_eq!(recall([pinned, outdated], &follower()), pinned);
+    assert_eq!(recall([outdated, pinned], &leader()), pinned);
+    assert_eq!(recall([unknown, outdated], &follower()), unknown);
+    assert_eq!(recall([unknown, outdated], &led), unknown);
+    for stated in [[unknown, outdated], [unknown, unknown]] {
+        let declared = recall(stated, &leader());
+        assert!(declared.is_lost() && declared > pinned, "{declared:?}");
+    }
 }
