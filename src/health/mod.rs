@@ -168,7 +168,8 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
     verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));
     verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
-    let Some(witness) = evidence.best_witness().filter(|witness| witness.has(Symptom::HasTakeover)) else { return };
+    let needs_engine = |witness: &&Witness| witness.has(Symptom::HasTakeover) || witness.has(Symptom::AwaitsTakeover);
+    let Some(witness) = evidence.best_witness().filter(needs_engine) else { return };
     let Some(leader) = witness.status.leader else { return };
     let report = witness.report;
     let engines = report.engines;

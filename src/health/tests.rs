@@ -281,9 +281,12 @@ fn two_foundings_never_count_as_serving() {
 }
 
 #[test]
-fn engines_are_judged_only_with_a_takeover() {
+fn engines_are_judged_only_in_a_cluster_for_a_takeover() {
     let mut scene = Scene::well();
     scene.expect(&[]);
+    scene.report(2).note(Symptom::AwaitsTakeover, true);
+    scene.expect(&[(Problem::NoEngine, &[])]);
+    let mut scene = Scene::well();
     scene.report(2).note(Symptom::HasTakeover, true);
     scene.report(2).engines.leading = set(&[3]);
     scene.expect(&[(Problem::NoEngine, &[])]);

@@ -52,8 +52,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         }
         let shards = 0..client.shards();
         let overview = Overview::collect(&mut client, shards.clone(), options.deadline);
-        print_line(&describe(&overview, shards));
-        return Ok(if overview.unserved().is_empty() { CommandResult::Passed } else { CommandResult::Failed });
+        print_line(&describe(&overview, shards.clone()));
+        let is_complete = shards.map(ShardId).all(|shard| overview.charter(shard).is_some());
+        return Ok(if is_complete { CommandResult::Passed } else { CommandResult::Failed });
     };
     let mut charter = read(&mut client, shard, options.deadline)?;
     let was_open = charter.purpose == Purpose::Open;

@@ -103,6 +103,8 @@ fn find_obstacle(overview: &Overview, excepted: &[u32], goals: &mut Vec<Index>) 
     let is_obstacle = |problem: &ClusterProblem| match problem.name {
         // A removed node may still run.
         "no_member" => false,
+        // A script may await the nodes of a new cluster before it starts their engines.
+        "no_engine" if overview.engines().is_empty() => false,
         "no_spare" if is_small => false,
         name => problem.effect != "warning" || OBSTACLES.contains(&name),
     };

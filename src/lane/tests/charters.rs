@@ -178,3 +178,20 @@ fn plain_record_that_a_takeover_would_drop_is_refused() {
         assert_eq!(bench.try_request(client, plain), expected, "{case:?}");
     }
 }
+
+#[test]
+fn cluster_for_an_engine_awaits_a_takeover_until_shard_0_is_a_raw_stream() {
+    let awaits_takeover = |bench: &mut Bench| {
+        bench.lane.shards[0].review_charter(&mut bench.lane.context);
+        let reports = bench.lane.health_reports();
+        Vec::from_iter(reports.map(|(_, report)| report.has(crate::wire::client::Symptom::AwaitsTakeover)))
+    };
+    let mut bench = Bench::with_shards(1, 2, 16);
+    assert_eq!(awaits_takeover(&mut bench), [false, false]);
+    bench.lane.serve_engine(Arc::new(WatermarkTable::new(2)));
+    bench.run_turns(100, &[]);
+    assert_eq!(awaits_takeover(&mut bench), [true, false]);
+    let command = StreamRequest::Register(ShardId(0));
+    assert_eq!(bench.try_request(ALICE, Request::Stream { request: 1, shard: ShardId(0), command }), '+');
+    assert_eq!(awaits_takeover(&mut bench), [false, false]);
+}

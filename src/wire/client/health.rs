@@ -43,6 +43,8 @@ pub(crate) enum Symptom {
     HasTakeover = 18,
     /// The shard's rule for keeping records was lost with a journal.
     CharterLost = 57,
+    /// The shard is shard 0 of a cluster that needs a takeover, and no engine has held a lease yet.
+    AwaitsTakeover = 56,
     /// The node knows [`super::Request::Shrink`].
     AcceptsShrinks = 19,
     /// The shard is reserved for the node's Kafka gateway.

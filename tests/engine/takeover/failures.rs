@@ -20,6 +20,7 @@ const HANGS: &str = "the submit hangs";
 const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 also_with_bundles!(
+    cluster_is_not_well_before_its_first_engine_leads,
     frozen_engine_is_replaced_and_returns_as_a_follower,
     epoch_of_a_killed_engine_ends_without_a_successor,
     hung_apply_is_replaced,
@@ -53,6 +54,29 @@ pub(super) fn await_state(cluster: &Cluster, node: u32, state: EngineState) {
     wait_for(format!("engine {node} to be {state:?}"), || {
         overview(cluster).engines().get(&NodeId(node)) == Some(&state)
     });
+}
+
+#[test]
+fn cluster_is_not_well_before_its_first_engine_leads() {
+    let cluster = running("first-engine", 3);
+    await_problems(&cluster, &["no_engine"]);
+    for (command, code) in [("status", 1), ("wait", 0), ("charter", 0)] {
+        crate::series::plimsoll(code, &format!("{command} --config {}", cluster.config_path(NODE).display()));
+    }
+    let members = [1, 2].map(|id| Member::attach(&cluster, id, |_| {}));
+    commit(&members, 0, 1, 10);
+    await_problems(&cluster, &[]);
+
+    // The charter tells a restored cluster that its streams belong to a takeover.
+    let backup = cluster.directory().join("backup");
+    crate::series::plimsoll(
+        0,
+        &format!("backup {} --config {}", backup.display(), cluster.config_path(NODE).display()),
+    );
+    let mut restored = with_streams("first-engine-restored", small(1, 2));
+    plimsoll::node::Node::restore(&backup, restored.config(NODE), false).unwrap();
+    start_with_sockets(&mut restored);
+    await_problems(&restored, &["no_engine"]);
 }
 
 /// Starts an engine beside node 1 in a process of its own, and waits until it leads.

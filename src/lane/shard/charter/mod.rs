@@ -142,6 +142,10 @@ impl ShardKeeper {
         report.note(Symptom::DropsOldest, rule == KeepRule::Oldest);
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && facts.serves_engine);
         report.note(Symptom::ExpectsCheckpoints, facts.expects_checkpoints());
+        // Raw streams hold no lease, and no engine can lead if a machine or Kafka has shard 0.
+        let is_for_takeover = matches!(in_force.purpose, Purpose::Open | Purpose::Takeover) || facts.has_bundles;
+        let awaits_engine = facts.is_registry && facts.serves_engine && !facts.has_takeover;
+        report.note(Symptom::AwaitsTakeover, awaits_engine && is_for_takeover);
         report.note(Symptom::AcceptsStates, self.accepts_states(facts));
         report.note(Symptom::CharterLost, held.is_lost());
         if facts.leads && !held.is_lost() {
