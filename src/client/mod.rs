@@ -88,6 +88,7 @@ use rustix::event::epoll;
 
 pub use self::admin::changes::GuardedChangeError;
 pub use self::admin::charters::{CharterChange, ShardCharter};
+pub use self::admin::losses::PossibleLoss;
 pub use self::admin::resync::ResyncError;
 pub use self::admin::saves::CheckpointRequestError;
 pub use self::admin::{diagnosis, overview};

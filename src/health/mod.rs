@@ -78,7 +78,10 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
             for report in evidence.reports() {
                 verdict.blame(Problem::Rejected, report.rejected);
             }
-            verdict.blame(Problem::LacksEntries, evidence.select(|witness| witness.has(Symptom::LacksEntries)));
+            let stopped = evidence.select(|witness| witness.report.loss.exists());
+            let lacking = evidence.select(|witness| witness.has(Symptom::LacksEntries));
+            verdict.blame(Problem::PossibleLoss, stopped);
+            verdict.blame(Problem::LacksEntries, lacking.difference(stopped));
             let is_certain = !evidence.may_have_unseen_majority();
             verdict.note(if is_certain { Problem::NoLeader } else { Problem::NoLeaderReached }, true);
         }
@@ -149,7 +152,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         (Problem::CheckpointNoSpace, Symptom::SaveLacksSpace),
         (Problem::CheckpointNoDescriptors, Symptom::SaveLacksDescriptors),
         (Problem::CheckpointUnwritable, Symptom::SaveCannotWrite),
-        (Problem::PossibleLoss, Symptom::PossibleLoss),
+        (Problem::PassedLoss, Symptom::PassedLoss),
         (Problem::LogWorn, Symptom::LogWorn),
         (Problem::NoJournal, Symptom::NoJournal),
         (Problem::Recovering, Symptom::Suspended),

@@ -68,6 +68,7 @@ macro_rules! problems {
 
 problems! {
     TwoClusters Unknown "two_clusters" "belongs to another cluster of the same name, with other records. Stop the nodes of one of the two"
+    PossibleLoss Outage "possible_loss" "has stopped a shard whose newest records may be lost: a majority of the voters has started with a hole in the log, or from a copy of the data directory. If a newer directory exists, put it back. Otherwise run `plimsoll accept-loss`, which says what is lost"
     NoLeader Outage "no_leader" "cannot commit: there is no leader. Start a majority of the voters, and check that they reach each other"
     NoMajority Outage "no_majority" "cannot commit: the leader hears no majority of voters that can write"
     NoRoom Outage "no_room" "cannot commit: the leader's log is full, and no voter with room can take over"
@@ -84,14 +85,14 @@ problems! {
     OtherDirectory NodeOutage "other_directory" "runs on another data directory than the members name, and does not count. Run `plimsoll members replace` for it"
     NoMember NodeOutage "no_member" "is no member: it was removed, or has not been added yet. Stop it, or add it with `plimsoll members add`; after a lost disk, with `plimsoll members replace`"
     EngineDiverged NodeOutage "engine_diverged" "has an engine whose tables differ from the majority, so it neither leads, saves nor confirms reads. Find the cause, and run `plimsoll resync --node` with the id of this node"
-    Recovering NodeOutage "recovering" "has started with a hole in its log, and does not count until the other nodes have told it what it has lost. If this lasts although no node is awaited, its log says what to do"
+    Recovering NodeOutage "recovering" "has started with a hole in its log or from a copy of its data directory, and does not count until the other nodes have told it what it has lost. If this lasts although no node is awaited, its log says what to do"
     LacksEntries NodeOutage "lacks_entries" "may have lost entries that no voter has, and starts no election. Start all members. If that gives no leader, back up each disk, and restore the backup with the most entries"
 
-    PossibleLoss Warning "possible_loss" "has found that a majority of the voters started with holes in their logs, so the newest records may be lost. Check that your last acknowledged record can be read. This warning ends after a day, or when the node restarts"
+    PassedLoss Warning "passed_loss" "runs release 0.1.3, and has gone on although a majority of the voters may have lost the newest records. Check that your last acknowledged record can be read"
     TablesDiffer Warning "tables_differ" "has an engine whose tables differ from another engine's, and no majority says which are right. Its checkpoints may be withheld from its peers. Examine the tables, and run `plimsoll resync --node WRONG --from RIGHT`"
     EngineRefused Warning "engine_refused" "has refused an engine whose library is older than the cluster's level. Rebuild the engine with the library of the node's release, and restart it"
     EngineHalted Warning "engine_halted" "has an engine that `plimsoll resync` has halted, and its log drops nothing meanwhile. Wait for that command, or end it"
-    Awaited Warning "awaited" "must answer before a node with a hole in its log goes on. Start or connect it. If it is gone for good and is no voter, delete its [[member]] table on the waiting node, and run `plimsoll reload` there. A voter must first leave by `plimsoll members remove`, which needs a leader; without one, restore a surviving disk"
+    Awaited Warning "awaited" "must answer before a node that may have lost entries goes on. Start or connect it. If it is gone for good and is no voter, delete its [[member]] table on the waiting node, and run `plimsoll reload` there. A voter must first leave by `plimsoll members remove`, which needs a leader; without one, restore a surviving disk"
     Unreachable Warning "unreachable" "does not answer"
     OutOfReach Warning "out_of_reach" "is heard by the leader, so only this client cannot reach it. Check the address, the network and the certificates"
     Empty Warning "empty" "is empty, and does not count. If it stays so, its log says why"

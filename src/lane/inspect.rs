@@ -124,6 +124,20 @@ impl<P: Platform> Lane<P> {
         Some(&self.shards[position_of(&self.shards, shard)?].raft)
     }
 
+    /// The possible loss for which a shard awaits consent, for the simulator's operator.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn loss(&self, shard: ShardId) -> Option<crate::wire::client::LossReport> {
+        Some(self.shards[position_of(&self.shards, shard)?].recovery.loss()).filter(|loss| loss.exists())
+    }
+
+    /// Accepts a shard's possible loss between two turns. Returns false if the shard has no loss with this name.
+    #[cfg(any(feature = "sim", all(test, feature = "node")))]
+    pub(crate) fn accept_loss(&mut self, shard: ShardId, name: u64) -> bool {
+        self.context.now = self.clock.now();
+        let Some(at) = position_of(&self.shards, shard) else { return false };
+        self.peers.repairs.surveys.accept_loss(&mut self.shards[at], &mut self.context, name)
+    }
+
     /// One bit for each [`super::SurveyBranch`] that a shard has taken.
     #[cfg(any(feature = "sim", all(test, feature = "node")))]
     pub(crate) fn survey_branches(&self) -> u32 {

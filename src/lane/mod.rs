@@ -112,9 +112,15 @@ pub trait Observer {
         let _ = note;
     }
 
-    /// A shard goes on, although holes may have taken every copy of something that was committed.
+    /// A shard stops, because every copy of something that was committed may be lost.
     #[doc(hidden)]
     fn possible_loss(&mut self, shard: ShardId, what: &dyn core::fmt::Display) {
+        let _ = (shard, what);
+    }
+
+    /// An operator has let a shard go on after a possible loss.
+    #[doc(hidden)]
+    fn loss_accepted(&mut self, shard: ShardId, what: &dyn core::fmt::Display) {
         let _ = (shard, what);
     }
 

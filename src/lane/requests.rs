@@ -205,6 +205,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Figures { request, shard }
         | Request::Chain { request, shard }
         | Request::Charter { request, shard, .. }
+        | Request::AcceptLoss { request, shard, .. }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -325,6 +326,7 @@ fn dispatch<P: Platform>(
         Request::LaneStatus { request, .. } => report_lane_status(shard, cx, client, request),
         Request::Release { request, through, .. } => shard.release(cx, client, request, through),
         Request::Charter { request, change, .. } => shard.change_charter(cx, client, request, change),
+        Request::AcceptLoss { name, .. } => accept_loss(shard, cx, peers, (client, number), name),
         Request::Members { request, .. } => report_members(shard, cx, client, request),
         Request::Change { change, .. } => answer_change(shard.change_members(cx, change), cx, client, number),
         Request::GuardedChange { voters, learners, .. } => {
@@ -340,6 +342,17 @@ fn dispatch<P: Platform>(
         }
     }
     Admission::Done
+}
+
+fn accept_loss<P: Platform>(
+    shard: &mut Shard,
+    cx: &mut Context<P>,
+    peers: &mut Peers,
+    (client, request): (ClientRef, u64),
+    name: u64,
+) {
+    let is_accepted = peers.repairs.surveys.accept_loss(shard, cx, name);
+    cx.clients.answer(client, request, if is_accepted { Outcome::Accepted } else { Outcome::Invalid });
 }
 
 fn answer_change<P: Platform>(

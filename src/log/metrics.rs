@@ -33,7 +33,9 @@ impl<D: Disk> Log<D> {
     /// Returns whether a segment is damaged.
     pub fn is_damaged(&self) -> bool {
         let has_lost_entries = self.entries().shard_damage().next().is_some();
-        self.writer.head().is_damaged() || self.repairer.has_damage() || has_lost_entries
+        // A copy of a data directory has doubts without any damage.
+        let has_open_hole = self.repairer.doubts().has_any() && !self.shards.holes.is_empty();
+        self.writer.head().is_damaged() || self.repairer.has_damage() || has_open_hole || has_lost_entries
     }
 
     /// Returns the log's metrics. Visits every chunk of the pool, so it is too slow for every turn.

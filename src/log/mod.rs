@@ -107,7 +107,7 @@ use self::read::fetch::EntryFetcher;
 use self::read::reader::EntryReader;
 use self::read::view::EntryView;
 use self::repair::Repairer;
-pub(crate) use self::repair::answers::{SurveyAnswers, Surveyor};
+pub(crate) use self::repair::answers::{RoundEnd, SurveyAnswers, Surveyor};
 pub use self::repair::decay;
 pub(crate) use self::repair::in_place::OVERDUE_TICKS;
 use self::repair::in_place::REPAIR_READ;

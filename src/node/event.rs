@@ -14,6 +14,8 @@ pub(super) enum LaneEvent {
     PeersChanged,
     /// A peer has rejected this node's data directory as an older copy.
     RejectedAsOlder,
+    /// The lane's log durably states the doubts of a copied data directory. Sent once.
+    DoubtsRecorded,
     /// After a panic, the lane's connections and rings are dropped too, so its clients and engines see the end.
     Stopped(LaneId, Result<(), NodeError>),
 }

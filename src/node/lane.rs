@@ -69,6 +69,8 @@ pub(super) struct LaneBuilder {
     pub(super) identity: Identity,
     /// The members of shards whose log names none.
     pub(super) members: Members,
+    /// Whether the data directory is a copy.
+    pub(super) is_copy: bool,
     pub(super) peers: SharedPeerRecords,
     pub(super) security: Option<SharedSecurity>,
     /// The present number of this node's data directory, which the lane sends to the peers. 0 in lanes that do not.
@@ -226,7 +228,7 @@ impl LaneBuilder {
         let closed = closing::read_mark(&self.config.data_dir, self.lane);
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
         super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
-        self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
+        let doubts_write = self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
         super::store::charters::complete(&self.config, self.lane, &mut log.0)?;
         if let Some(torn) = log.0.torn_write() {
             log_info(format_args!("lane {}: cut off the log's last write, which was incomplete: {torn}", self.lane));
@@ -260,22 +262,27 @@ impl LaneBuilder {
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
         let scrubber = Scrubber::start(reader, log_options, &self.config, &lane, Arc::clone(&self.peers.lost_logs));
-        Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer))
+        Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer, doubts_write))
     }
 
+    /// Returns the write that records the doubts of a copied data directory.
     fn open_journal(
         &self,
         (opened, shards): &mut (Log<disk::FileDisk>, Vec<RecoveredShard>),
         reactor: &Reactor,
-    ) -> Result<(), crate::io::DiskError> {
+    ) -> Result<Option<u64>, crate::io::DiskError> {
         let (files, copies) = disk::JournalFiles::open(super::store::journal::files(&self.config.data_dir, self.lane))?;
         opened.disk_mut().keep_journal(files, reactor)?;
-        let covered = opened.open_journal(copies.each_ref().map(Vec::as_slice), shards);
+        let copies = copies.each_ref().map(Vec::as_slice);
+        if self.is_copy {
+            return Ok(Some(opened.open_journal_of_copy(copies)));
+        }
+        let covered = opened.open_journal(copies, shards);
         if covered < shards.len() && opened.describe_hole().is_some() {
             let what = "the log has a hole and no journal, so the node takes lost votes and terms from its peers";
             log(Level::Warning, format_args!("lane {}: {what}", self.lane));
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Runs the lane, and the node's chores between its turns.
@@ -285,6 +292,7 @@ impl LaneBuilder {
         registry: &LanePeerRegistry,
         scrubber: Scrubber,
         mut metrics_writer: Option<LaneMetricsWriter>,
+        mut doubts_write: Option<u64>,
     ) -> Result<(), NodeError> {
         if self.config.cpu.busy_poll {
             crate::os::heap::reserve();
@@ -310,6 +318,10 @@ impl LaneBuilder {
                 metrics_writer.set_verdict(collect::verdict(lane, &roster.config, registry.records.founding.rival()));
                 metrics_writer.set_log_counters(lane.repairs_written(), lane.log_metrics().rewritten_bytes);
                 metrics_writer.publish(|sink| collect::lane(lane, self.config.shards, sink));
+            }
+            if doubts_write.take_if(|write| *write <= lane.durable_write()).is_some() {
+                // Fails if the node is gone.
+                let _ = self.event_sender.send(LaneEvent::DoubtsRecorded);
             }
             scrubber.report_to(lane);
             lane.observer().summarise();

@@ -98,6 +98,7 @@ impl Supervisor {
         engine: Option<(&Arc<WatermarkTable>, &ConnectionSender)>,
         lane_metrics: &[Arc<LaneMetrics>],
     ) -> Result<(), StartError> {
+        self.data_dir.original.begin_run();
         // A node that joins an existing cluster learns its members from the log.
         let learners = self.data_dir.first_learners.iter().copied().collect();
         let members = Members { learners, ..Members::of_voters(self.data_dir.first_voters.iter().copied()) };
@@ -111,6 +112,7 @@ impl Supervisor {
                 segments_max,
                 identity: self.data_dir.identity(config, lane),
                 members,
+                is_copy: self.data_dir.original.is_copy(),
                 peers: self.data_dir.peers.clone(),
                 security: self.security.clone(),
                 number: if lane == LaneId(0) { Arc::clone(&self.data_dir.number) } else { Arc::default() },
@@ -147,6 +149,7 @@ impl Supervisor {
                 LaneEvent::Ready(lane, queue) => queues.push((lane, queue)),
                 LaneEvent::PeersChanged => self.write_peers(),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),
+                LaneEvent::DoubtsRecorded => self.data_dir.original.note_recorded(),
                 LaneEvent::StartFailed(error) => return Err(*error),
                 LaneEvent::Stopped(lane, result) => {
                     let why = match result {
@@ -183,6 +186,7 @@ impl Supervisor {
                     report_long_fork();
                     if Instant::now() >= raise_at {
                         self.raise_incarnation();
+                        self.data_dir.original.renew();
                         raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
                         raise_at = Instant::now() + raise_after;
                         self.complete_level();
@@ -195,6 +199,7 @@ impl Supervisor {
             match event {
                 LaneEvent::PeersChanged => self.write_peers(),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),
+                LaneEvent::DoubtsRecorded => self.data_dir.original.note_recorded(),
                 // The node did not start, and is stopping.
                 LaneEvent::Ready(_, queue) => queue.waker().wake(),
                 LaneEvent::StartFailed(_) | LaneEvent::Stopped(_, Ok(())) => {}
@@ -204,6 +209,9 @@ impl Supervisor {
                     result = result.and(Err(error));
                 }
             }
+        }
+        if !self.lanes.is_empty() {
+            self.data_dir.original.renew();
         }
         for thread in self.lanes.drain(..) {
             // The lane has reported a panic already.

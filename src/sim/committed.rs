@@ -25,6 +25,13 @@ impl CommittedLog {
         self.entries.push(entry);
     }
 
+    /// Forgets the last entries as long as they are lost. Returns their number.
+    pub(super) fn forget_end(&mut self, is_lost: impl Fn(EntryId) -> bool) -> u64 {
+        let count = self.iter().rev().take_while(|(id, _)| is_lost(*id)).count();
+        self.entries.truncate(self.entries.len() - count);
+        count as u64
+    }
+
     pub(super) fn get(&self, index: Index) -> Option<&CommittedEntry> {
         self.entries.get(index.0.checked_sub(self.before.0 + 1)? as usize)
     }

@@ -27,6 +27,12 @@ pub struct RunCounts {
     pub replacements: u64,
     /// Data directories that were replaced by older copies.
     pub rollbacks: u64,
+    /// Data directories that their node has recognised as copies.
+    pub copies: u64,
+    /// Possible losses that the operator has accepted on a node.
+    pub consents: u64,
+    /// Committed entries that were lost with consent.
+    pub accepted_entries: u64,
     /// Bits that were flipped in batches, in runs that must repair them.
     pub flips: u64,
     /// Ranges of sectors that disks have lost, in runs that must repair them.

@@ -5,6 +5,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use super::consent::CopyState;
 use super::environment::{Environment, SharedEnvironment, SimEvent};
 use super::journal::JournalCopies;
 use super::plan::Plan;
@@ -89,6 +90,7 @@ pub(super) struct DiskState {
     /// The mark of the last clean stop.
     pub(super) closed: ClosingMark,
     pub(super) journal: JournalCopies,
+    pub(super) copy_state: CopyState,
     pub(super) rot: RotState,
     pub(super) sectors: SectorState,
     tracks_sectors: bool,
@@ -122,6 +124,7 @@ impl DiskState {
             corrupted: false,
             closed: ClosingMark::default(),
             journal: JournalCopies::default(),
+            copy_state: CopyState::default(),
             rot: RotState::default(),
             sectors: SectorState::default(),
             tracks_sectors: false,

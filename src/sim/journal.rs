@@ -100,10 +100,19 @@ impl Environment {
 impl Simulator {
     /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it.
     pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
+        self.env.borrow_mut().move_directory(node);
         self.env.borrow_mut().damage_journal(node);
         let options = self.log_options(node);
         self.env.borrow_mut().nodes[node].disk.journal.begin(&options);
         let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
+        if self.env.borrow().nodes[node].disk.copy_state.is_copy {
+            let doubts_write = log.open_journal_of_copy(copies.each_ref().map(Vec::as_slice));
+            let disk = &mut self.env.borrow_mut().nodes[node].disk;
+            disk.copy_state.doubts_write = doubts_write;
+            disk.journal.covers_all = false;
+            disk.journal.is_established = false;
+            return;
+        }
         let covered = log.open_journal(copies.each_ref().map(Vec::as_slice), shards);
         let env = &mut *self.env.borrow_mut();
         env.nodes[node].disk.journal.covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));

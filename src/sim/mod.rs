@@ -14,6 +14,7 @@
 //! - `writers` runs production writers that compete for a shard.
 //! - `members` and `founding` are an operator who makes mistakes.
 //! - `charters` gives the nodes unequal files, and shards of all purposes.
+//! - `consent` moves directories and accepts possible losses, and `losses` takes committed entries from all nodes.
 //! - `lifelines` signals the end of a process, and `failover` checks how fast a lost leader is replaced.
 //! - `link_drill` checks how fast a datagram link recovers, and `disk_drill` aims hangs and crashes.
 //! - `journal_drill` demands elections on disks that are slow to write a vote.
@@ -38,6 +39,7 @@ mod client_transport;
 mod clients;
 mod clock;
 mod committed;
+mod consent;
 mod counts;
 mod coverage;
 mod datagrams;
@@ -57,6 +59,7 @@ mod journal_drill;
 mod level;
 mod lifelines;
 mod link_drill;
+mod losses;
 mod members;
 mod model;
 mod net;
@@ -152,6 +155,16 @@ pub fn run(seed: u64, bounds: &Bounds, options: RunOptions) -> Run {
         CURRENT.set(Some((seed, Rc::clone(&further.simulator.env))));
         further.run();
         run.add(&further.simulator);
+    }
+    if run.violation.is_none() && plan.has_losses() {
+        let mut further = losses::LossRun::new(seed, options.verbose);
+        CURRENT.set(Some((seed, Rc::clone(&further.simulator.env))));
+        further.run();
+        run.add(&further.simulator);
+        let counts = further.simulator.env.borrow().oracle.counts;
+        run.counts.copies += counts.copies;
+        run.counts.consents += counts.consents;
+        run.counts.accepted_entries += counts.accepted_entries;
     }
     if run.violation.is_none() && plan.has_backups() {
         let mut further = takeover::BackupRun::new(seed, options.verbose);

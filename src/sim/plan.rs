@@ -181,6 +181,8 @@ pub struct Plan {
     pub(super) age: ClusterAge,
     /// Whether an operator changes charters. No node then loses its journal.
     pub(super) is_charter_run: bool,
+    /// Whether this is the further run in which nodes lose committed entries.
+    pub(super) is_loss_run: bool,
     /// Whether the run measures times in a rack.
     pub(super) is_rack: bool,
 }
@@ -239,6 +241,7 @@ impl Plan {
             flips_bits: false,
             age: ClusterAge::draw(seed),
             is_charter_run: false,
+            is_loss_run: false,
             is_rack: false,
         };
         if random.chance(125_000) {

@@ -189,6 +189,7 @@ impl Simulator {
     /// Runs one turn of a node's lane, and checks the result.
     fn run_turn(&mut self, node: usize) {
         self.announce_incarnation(node);
+        self.attend_to_doubts(node);
         let Some(lane) = &mut self.lanes[node] else { return };
         let forget_ppm = self.plan.disk.evict_ppm;
         if forget_ppm > 0 && self.env.borrow_mut().random.chance(forget_ppm) {

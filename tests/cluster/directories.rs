@@ -17,7 +17,7 @@ use crate::{cluster, stable};
 /// The findings for a lone node whose log ends with its process.
 const LOST_LOG: [(&str, &[u32]); 3] = [("no_sound_log", &[]), ("directory_lost", &[1]), ("log_damaged", &[1])];
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let target = to.join(entry.file_name());

@@ -8,6 +8,7 @@ mod addresses;
 mod asynchronous;
 mod backups;
 mod certificates;
+mod consent;
 mod cores;
 mod decay;
 mod devices;

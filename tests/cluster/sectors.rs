@@ -150,7 +150,8 @@ fn lose_a_sector_each(cluster: &mut Cluster, ledger: &mut Ledger) {
         lose_entry(cluster, node, 200 * u64::from(node.0));
     }
     cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
+    // No node can tell whether the holes held the ends of the logs.
+    crate::consent::accept_loss(cluster);
     check(cluster, ledger);
     for node in cluster.ids() {
         await_repair(cluster, node, 0);
@@ -330,7 +331,9 @@ fn start_with_holes_and_a_dead_learner(name: &str, damaged: &[NodeId]) -> (Clust
     let mut ledger = Ledger::with_lengths(&cluster, 0, |_| 100);
     ledger.load(4, |ledger| ledger.acknowledged.len() >= RECORDS);
     check(&cluster, &mut ledger);
-    for node in [4, 1, 2, 3].map(NodeId) {
+    // A handover would begin a term, whose entries a node that has stopped earlier knows that it cannot have lost.
+    let leader = cluster.await_leaders().unwrap()[0];
+    for node in [4, 1, 2, 3].map(NodeId).into_iter().filter(|node| *node != leader).chain([leader]) {
         stop_cleanly(&mut cluster, node);
     }
     for &node in damaged {
@@ -357,7 +360,7 @@ fn voters_with_holes_wait_for_a_dead_learner_until_a_reload_deletes_its_table() 
     let plimsoll = |word: &str, config: &Path| Command::new(binary()).args([word, "--config"]).arg(config).output();
     wait_for_nodes(&cluster, "status names the learner, and no other node", || {
         let status = String::from_utf8(plimsoll("status", cluster.config_path(ONE)).unwrap().stdout).unwrap();
-        status.contains("node 4 must answer before node 1, 2, which has a hole in its log, goes on with shard 0")
+        status.contains("node 4 must answer before node 1, 2, which may have lost entries, goes on with shard 0")
             && status.matches("must answer").count() == 1
     });
     assert!(!cluster.log(ONE).contains("the terms and votes of all shards"));
@@ -365,17 +368,10 @@ fn voters_with_holes_wait_for_a_dead_learner_until_a_reload_deletes_its_table() 
         cluster.reconfigure(node, |config| config.members.truncate(3)).unwrap();
         assert_done(&plimsoll("reload", cluster.config_path(node)).unwrap());
     }
+    crate::consent::await_stop(&cluster, &[1, 2]);
+    assert_done(&plimsoll("accept-loss", cluster.config_path(ONE)).unwrap());
     wait_for_nodes(&cluster, "the doubt ends", || cluster.log(ONE).contains("the terms and votes of all shards"));
     ledger.check(&cluster, &voters);
-    assert!(
-        voters.iter().any(|node| cluster.log(*node).contains("a majority of the voters has started with a hole")),
-        "{}",
-        cluster.all_log_tails()
-    );
-    wait_for_nodes(&cluster, "status warns of the possible loss", || {
-        let status = plimsoll("status", cluster.config_path(ONE)).unwrap().stdout;
-        String::from_utf8_lossy(&status).contains("the newest records may be lost")
-    });
 }
 
 #[test]

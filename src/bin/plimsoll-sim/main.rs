@@ -59,6 +59,9 @@ struct Arguments {
     /// Runs only the seeds that also run an operator who changes files and charters
     #[arg(long)]
     charters: bool,
+    /// Runs only the seeds that also lose committed entries, and accept that loss
+    #[arg(long)]
+    losses: bool,
     /// Runs only the seeds that also restore a backup of an engine's cluster
     #[arg(long)]
     backups: bool,
@@ -153,6 +156,9 @@ impl Totals {
         all.index_reads += one.index_reads;
         all.disk_stops += one.disk_stops;
         all.rollbacks += one.rollbacks;
+        all.copies += one.copies;
+        all.consents += one.consents;
+        all.accepted_entries += one.accepted_entries;
         all.flips += one.flips;
         all.lost_ranges += one.lost_ranges;
         all.surveys += one.surveys;
@@ -266,17 +272,8 @@ impl Totals {
             self.counts;
         let RunCounts { disk_stops, rollbacks, datagrams, repaired, sessions, reads_back, flips, repairs, .. } =
             self.counts;
-        let RunCounts {
-            passes,
-            confirmed,
-            bundles,
-            states,
-            abandoned_states,
-            finished_states,
-            contested_parts,
-            shrinks,
-            ..
-        } = self.counts;
+        let RunCounts { passes, confirmed, bundles, copies, consents, accepted_entries, .. } = self.counts;
+        let RunCounts { states, abandoned_states, finished_states, contested_parts, shrinks, .. } = self.counts;
         let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
         let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
         let RunCounts { lost_ranges, surveys, salvages, lost_votes, lost_members, shared_losses, stalls, .. } =
@@ -301,6 +298,7 @@ impl Totals {
                 "finished_states": finished_states, "contested_parts": contested_parts, "shrinks": shrinks,
                 "lost_ranges": lost_ranges, "surveys": surveys, "salvages": salvages,
                 "lost_votes": lost_votes, "lost_members": lost_members, "shared_losses": shared_losses, "stalls": stalls,
+                "copies": copies, "consents": consents, "accepted_entries": accepted_entries,
                 "held_bytes": self.counts.held_bytes, "spilled_bytes": self.counts.spilled_bytes,
                 "opened_writers": opened_writers, "replaced_writers": replaced_writers,
                 "writer_crashes": writer_crashes, "numbered_records": numbered_records, "restores": restores,
@@ -320,6 +318,7 @@ impl Totals {
                  {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
                  aimed faults took {lost_votes} votes, {lost_members} entries with members, {shared_losses} entries on \
                  several nodes; {stalls} runs without a promise of progress stalled; \
+                 {copies} copied directories, {consents} accepted losses with {accepted_entries} committed entries; \
                  {states} stored states, {abandoned_states} abandoned, {finished_states} finished by another copy, \
                  {contested_parts} contested parts, {shrinks} deletions in full logs; \
                  {opened_writers} writers, {replaced_writers} replaced, {writer_crashes} crashed in doubt, \
@@ -400,10 +399,11 @@ type PlanFilter = fn(&Plan) -> bool;
 
 /// Returns the filters that the flags have chosen.
 fn filters(arguments: &Arguments) -> Vec<PlanFilter> {
-    let all: [(bool, PlanFilter); 11] = [
+    let all: [(bool, PlanFilter); 12] = [
         (arguments.takeovers, Plan::has_takeover),
         (arguments.lanes, Plan::has_lanes),
         (arguments.charters, Plan::has_charters),
+        (arguments.losses, Plan::has_losses),
         (arguments.backups, Plan::has_backups),
         (arguments.bundles, Plan::has_bundles),
         (arguments.stores, |plan| plan.stores.is_some()),

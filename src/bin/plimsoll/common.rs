@@ -1,7 +1,7 @@
 //! The cluster that a command connects to, and error output.
 
 use std::fs::File;
-use std::io::{ErrorKind, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -118,6 +118,18 @@ pub(crate) fn print_error(what: &str) {
     // Indented lines continue a message, as the log of a node does. Other line feeds come from names.
     let lines: Vec<String> = what.split("\n  ").map(|line| printable(line).to_string()).collect();
     let _ = writeln!(std::io::stderr(), "plimsoll: {}", lines.join("\n  "));
+}
+
+pub(crate) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+}
+
+/// Asks a question on the terminal. Returns whether the answer is yes.
+pub(crate) fn ask(question: &str) -> Result<bool, CommandError> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).map_err(CommandError::context("reading the answer"))?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Returns text as a TOML string in double quotes.

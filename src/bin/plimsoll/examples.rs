@@ -29,6 +29,7 @@ const EXAMPLES: &[&str] = &[
     "charter --shard 3 --reclaim saved",
     "checkpoint --node 2 --within 10min",
     "resync --node 3",
+    "accept-loss --dry-run",
     "backup /backup/monday --config /etc/plimsoll/node.toml",
     "backup /backup/monday --verify",
     "restore /backup/monday --dry-run",

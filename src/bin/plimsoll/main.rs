@@ -3,6 +3,7 @@
 //! Exit codes: 0 the job succeeded; 1 it ran with a bad result; 2 it could not run (usage, configuration, environment).
 //! One line on standard error then says what failed, where, and what to do.
 
+mod accept_loss;
 mod append;
 mod backup;
 mod bench;
@@ -98,6 +99,11 @@ enum Command {
     /// The engine halts, the source saves a checkpoint, and the engine loads it. Its node's earlier checkpoints are
     /// deleted.
     Resync(resync::Arguments),
+    /// Say what stopped shards may have lost, and let them go on without it
+    ///
+    /// A shard stops if a majority of its voters has started with a hole in the log, or from a copy of the data
+    /// directory. The consent covers only the losses that the command prints. Exits with 1 if a shard gets no leader.
+    AcceptLoss(accept_loss::Arguments),
     /// Copy the entries and the engine's newest checkpoint from a running or a stopped node, or verify such a copy
     Backup(backup::BackupArguments),
     /// Make the data directory of a new cluster's node from a backup
@@ -170,6 +176,7 @@ fn main() -> ExitCode {
         Command::Charter(arguments) => charter::run(&arguments),
         Command::Checkpoint(arguments) => checkpoint::run(&arguments),
         Command::Resync(arguments) => resync::run(&arguments),
+        Command::AcceptLoss(arguments) => accept_loss::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),
         Command::Restore(arguments) => backup::restore(&arguments),
         Command::Import(arguments) => import::run(&arguments),

@@ -3,6 +3,7 @@
 pub(super) mod changes;
 pub(super) mod charters;
 pub mod diagnosis;
+pub(super) mod losses;
 pub mod overview;
 pub(super) mod resync;
 pub(super) mod saves;

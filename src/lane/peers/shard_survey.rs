@@ -1,5 +1,5 @@
-//! Brings back a shard of which a start does not know everything, because the log has a hole. `docs/recovery.md` has
-//! the rules.
+//! Brings back a shard of which a start does not know everything, because the log has a hole or is a copy.
+//! `docs/recovery.md` has the rules.
 //!
 //! - An *unlinked* shard lacks the terms of some entries, and takes no message of the protocol. One peer that has these
 //!   entries is usually enough.
@@ -7,6 +7,8 @@
 //!   of a leader or of all other nodes lowers. The doubt ends when the log has reached the floor.
 //! - A shard without a journal may also have lost its vote, so it follows only after all answers. It stays
 //!   unlinked while no peer has its lost entries.
+//! - If a majority of the voters is in doubt, committed entries may be lost. The shard then keeps its floor until an
+//!   operator has accepted that loss.
 //!
 //! A shard also asks while it has lost entries that no peer sends. If a peer has dropped them, the shard's log begins
 //! with that peer's base. If every node lacks the last record, the shard's writer goes on without that record.
@@ -20,9 +22,12 @@ use crate::lane::context::Context;
 use crate::lane::context::streams::LaneStreams;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
-use crate::log::{DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, SurveyAnswers, Surveyor};
+use crate::log::{
+    DoubtfulStarts, LogSketch, OVERDUE_TICKS, RecoveredShard, RepairNote, RoundEnd, SurveyAnswers, Surveyor,
+};
 use crate::raft::{InitialState, Input, Role};
 use crate::types::{EntryId, Index, NodeSet, ShardId};
+use crate::wire::client::LossReport;
 
 /// Ticks after which a shard accepts the base of a peer, although other peers may still have the entries.
 const BASE_TICKS: u32 = 2;
@@ -58,11 +63,13 @@ pub(crate) enum SurveyBranch {
     VoteFromJournal,
     /// An unlinked shard takes the terms of entries that no node has from its journal.
     TermsFromJournal,
+    /// A shard goes on after a possible loss, with an operator's consent.
+    LossAccepted,
 }
 
 #[cfg(any(feature = "sim", all(test, feature = "node")))]
 impl SurveyBranch {
-    pub(crate) const ALL: [SurveyBranch; 11] = [
+    pub(crate) const ALL: [SurveyBranch; 12] = [
         SurveyBranch::LinkedWithBase,
         SurveyBranch::NonVoterAwaited,
         SurveyBranch::AnswersInsufficient,
@@ -74,7 +81,27 @@ impl SurveyBranch {
         SurveyBranch::LastRecordGivenUp,
         SurveyBranch::VoteFromJournal,
         SurveyBranch::TermsFromJournal,
+        SurveyBranch::LossAccepted,
     ];
+}
+
+/// The result of a round that needs an operator's consent.
+#[derive(Clone, Copy)]
+struct PendingLoss {
+    /// The number of the round after the first round with this result.
+    name: u64,
+    end: RoundEnd,
+    is_accepted: bool,
+}
+
+impl PendingLoss {
+    /// Describes the loss. A floor with a real index is the last entry of a log that has answered earlier.
+    fn report(&self, floor: EntryId) -> LossReport {
+        let RoundEnd { last, doubtful, .. } = self.end;
+        let was_seen = floor > last && (last.index.next().0..u64::MAX).contains(&floor.index.0);
+        let reached = if was_seen { floor.index.0 } else { 0 };
+        LossReport { name: self.name, last_term: last.term.0, last_index: last.index.0, reached, doubtful }
+    }
 }
 
 #[derive(Default)]
@@ -86,8 +113,9 @@ pub(super) struct ShardSurvey {
     pub(super) overdue: Option<Index>,
     /// The write of a peer's base with which the log now begins. The shard must not claim that base before.
     base_write: Option<u64>,
-    /// Whether the operator has learnt that the last committed entries may be lost.
-    has_warned: bool,
+    loss: Option<PendingLoss>,
+    /// The last entry that was left when the operator last learnt of a loss.
+    announced: Option<EntryId>,
     /// One bit for each [`SurveyBranch`] that the shard has taken.
     pub(super) branches: u32,
 }
@@ -97,11 +125,20 @@ impl ShardSurvey {
         ShardSurvey { round, ..ShardSurvey::default() }
     }
 
-    /// Drops all answers, also the answers that are still on their way.
+    /// Drops all answers, also the answers that are still on their way. Consent to their loss no longer counts, because
+    /// the peer that has connected may have lost more.
     pub(super) fn begin_again(&mut self) {
+        self.loss = None;
         let dropped = core::mem::take(&mut self.answers);
         self.note(SurveyBranch::BegunAgain, dropped.sketches().next().is_some());
         self.round += 1;
+    }
+
+    /// Notes an operator's consent. Returns false unless the shard waits for consent to the loss with this name.
+    pub(super) fn accept_loss(&mut self, name: u64) -> bool {
+        let Some(loss) = self.loss.as_mut().filter(|loss| loss.name == name) else { return false };
+        loss.is_accepted = true;
+        true
     }
 
     /// Returns whether the shard is linked and has no doubt.
@@ -129,7 +166,8 @@ impl ShardSurvey {
         }
         let awaited = self.awaited(shard, cx);
         shard.recovery.await_nodes(awaited);
-        if shard.recovery.is_recovering() && ticks > WARNING_TICKS {
+        shard.recovery.await_consent(self.loss.map(|loss| loss.report(shard.raft.floor())).unwrap_or_default());
+        if shard.recovery.is_recovering() && self.loss.is_none() && ticks > WARNING_TICKS {
             let has_no_voter = awaited.intersection(shard.raft.members().electors()).is_empty();
             self.note(SurveyBranch::NonVoterAwaited, has_no_voter && !awaited.is_empty());
             self.note(SurveyBranch::AnswersInsufficient, awaited.is_empty());
@@ -228,6 +266,7 @@ impl ShardSurvey {
         }
         if !cx.log.shard(shard.id).is_in_doubt() {
             shard.raft.lower_floor(EntryId::default());
+            self.loss = None;
         }
     }
 
@@ -238,37 +277,48 @@ impl ShardSurvey {
         if let Some(floor) = self.answers.end_of_leader(&surveyor) {
             shard.raft.lower_floor(floor);
             self.note(SurveyBranch::FloorFromLeader, true);
+            self.loss = None;
+        }
+        if let Some(PendingLoss { end, .. }) = self.loss.take_if(|loss| loss.is_accepted) {
+            self.note(SurveyBranch::LossAccepted, true);
+            self.announced = None;
+            let what =
+                format_args!("goes on after entry {}, because an operator has accepted the loss", end.last.index);
+            cx.observer.loss_accepted(shard.id, &what);
+            return self.use_round(shard, cx, end);
         }
         let Some(end) = self.answers.finish_round(&surveyor) else { return };
         self.round += 1;
-        if let Some(floor) = end.floor() {
-            self.warn_of_lost_ends(shard, cx, &surveyor, end.last.max(surveyor.own.last).index);
-            shard.raft.lower_floor(floor);
-            self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
-            if shard.recovery.resume() {
-                let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
-                self.note(SurveyBranch::TermsSkipped, is_shared);
-                shard.raft.forgo_term(end.term, &mut cx.effects);
-                shard.step(cx, Input::Tick, &[]);
-            }
+        if end.needs_consent {
+            self.await_consent(shard, cx, end);
+        } else {
+            self.loss = None;
+            self.use_round(shard, cx, end);
         }
     }
 
-    /// Tells the operator once if entries after `last` may have been committed. A leader would still have them.
-    fn warn_of_lost_ends<P: Platform>(
-        &mut self,
-        shard: &mut Shard,
-        cx: &mut Context<P>,
-        surveyor: &Surveyor,
-        last: Index,
-    ) {
-        let may_have_lost =
-            self.answers.is_majority_in_doubt(surveyor) && self.answers.end_of_leader(surveyor).is_none();
-        if may_have_lost && !core::mem::replace(&mut self.has_warned, true) {
-            shard.recovery.warn_of_loss(cx.now);
+    /// Lowers the floor to the result of a round, and lets a suspended shard follow.
+    fn use_round<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, end: RoundEnd) {
+        shard.raft.lower_floor(end.floor);
+        self.note(SurveyBranch::BelowFloor, shard.raft.is_below_floor());
+        if shard.recovery.resume() {
+            let is_shared = self.answers.sketches().any(|(_, sketch)| sketch.is_suspended);
+            self.note(SurveyBranch::TermsSkipped, is_shared);
+            shard.raft.forgo_term(end.term, &mut cx.effects);
+            shard.step(cx, Input::Tick, &[]);
+        }
+    }
+
+    /// Keeps the result of a round for an operator's consent. The loss keeps its name while the same entry is left.
+    fn await_consent<P: Platform>(&mut self, shard: &Shard, cx: &mut Context<P>, end: RoundEnd) {
+        let name = self.loss.filter(|loss| loss.end.last == end.last).map_or(self.round, |loss| loss.name);
+        self.loss = Some(PendingLoss { name, end, is_accepted: false });
+        if self.announced.replace(end.last) != Some(end.last) {
             let what = format!(
-                "a majority of the voters has started with a hole, and no node has an entry after {last}. If the holes \
-                 held later entries, they are lost. Check that your last acknowledged record can be read"
+                "a majority of the voters (node {}) has started with a hole in the log, or from a copy of the data \
+                 directory, and no node has an entry after {}. Any later entries are lost. The shard stops until \
+                 `plimsoll accept-loss` accepts that",
+                end.doubtful, end.last.index
             );
             cx.observer.possible_loss(shard.id, &what);
         }

@@ -145,6 +145,16 @@ impl Surveys {
         self.advance(&mut shards[position], cx);
     }
 
+    /// Lets a shard go on after the possible loss with this name. Returns false if the shard has no such loss.
+    #[cold]
+    pub(crate) fn accept_loss<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>, name: u64) -> bool {
+        let is_accepted = self.open.get_mut(&shard.position).is_some_and(|survey| survey.accept_loss(name));
+        if is_accepted {
+            self.advance(shard, cx);
+        }
+        is_accepted
+    }
+
     /// Sends some of the questions and answers that are due.
     #[cold]
     pub(crate) fn send_due<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
@@ -224,6 +234,7 @@ impl Surveys {
     fn warn_of_waiting<P: Platform>(shards: &[Shard], cx: &mut Context<P>) {
         let is_stuck = |shard: &Shard| shard.raft.is_below_floor() && shard.raft.leader().is_none();
         let waiting = shards.iter().filter(|shard| shard.recovery.is_recovering() || is_stuck(shard));
+        let stopped = waiting.clone().filter(|shard| shard.recovery.loss().exists()).count();
         let count = waiting.clone().count();
         let silent: NodeSet = waiting.flat_map(|shard| shard.recovery.awaited().iter()).collect();
         if !silent.is_empty() {
@@ -231,6 +242,11 @@ impl Surveys {
                 "the log may have lost entries or votes of {count} shards. They stay out of their groups until node \
                  {silent} has answered. If that node is gone for good, remove it from \
                  the members, delete its [[member]] table here, and run `plimsoll reload`"
+            )));
+        } else if stopped > 0 {
+            cx.observer.log_repair(&RepairNote::Waiting(format!(
+                "{stopped} shards may have lost their newest records, and stay out of their groups until `plimsoll \
+                 accept-loss` accepts that"
             )));
         } else if count > 0 {
             cx.observer.log_repair(&RepairNote::Waiting(format!(

@@ -1,19 +1,14 @@
 //! The state of a shard's [survey](crate::lane::peers::shard_survey) that the whole lane needs, also after its end.
 
-use core::time::Duration;
-
 use crate::raft::Raft;
-use crate::types::{NodeSet, Time};
-
-/// Time for which health reports show a possible loss. No event can rule the loss out.
-const LOSS_WARNING: Duration = Duration::from_secs(24 * 60 * 60);
+use crate::types::NodeSet;
+use crate::wire::client::LossReport;
 
 #[derive(Default)]
 pub(crate) struct ShardRecovery {
     is_suspended: bool,
     awaited: NodeSet,
-    /// The end of the warning that the last committed entries may be lost.
-    possible_loss_until: Time,
+    loss: LossReport,
 }
 
 impl ShardRecovery {
@@ -32,8 +27,9 @@ impl ShardRecovery {
         self.is_suspended || !self.awaited.is_empty()
     }
 
-    pub(super) fn warns_of_loss(&self, now: Time) -> bool {
-        now < self.possible_loss_until
+    /// Returns the possible loss for which the shard awaits consent.
+    pub(crate) fn loss(&self) -> LossReport {
+        self.loss
     }
 
     pub(crate) fn suspend(&mut self, raft: &mut Raft) {
@@ -51,7 +47,7 @@ impl ShardRecovery {
         self.awaited = nodes;
     }
 
-    pub(crate) fn warn_of_loss(&mut self, now: Time) {
-        self.possible_loss_until = now.plus(LOSS_WARNING);
+    pub(crate) fn await_consent(&mut self, loss: LossReport) {
+        self.loss = loss;
     }
 }

@@ -31,6 +31,7 @@ impl Shard {
             without_lifeline: cx.host().missing_lifelines(),
             released: cx.log.shard(self.id).released().0,
             awaited: self.recovery.awaited(),
+            loss: self.recovery.loss(),
             ..HealthReport::default()
         };
         let fallback = cx.host().fallback();
@@ -57,7 +58,6 @@ impl Shard {
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.repairer().has_lost_files());
         report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
-        report.note(Symptom::PossibleLoss, self.recovery.warns_of_loss(cx.now));
         report.note(Symptom::LogDamaged, cx.log.is_damaged());
         report.note(Symptom::NoJournal, cx.log.disk().has_dropped_journal());
         report.note(Symptom::LogWorn, cx.log.writer().is_worn());

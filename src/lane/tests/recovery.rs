@@ -140,6 +140,29 @@ fn shard_in_doubt_awaits_every_peer_until_its_table_is_deleted() {
 }
 
 #[test]
+fn consent_does_not_outlast_the_start_of_a_peer() {
+    let mut trio = trio_with_records();
+    for node in [1, 2] {
+        restart_with(&mut trio, node, lose_first_record);
+    }
+    trio.run_for(20 * TIMEOUT);
+    let earlier = trio.lanes[2].loss(SHARD).unwrap();
+    assert_eq!(earlier.doubtful, [2, 3].map(NodeId).into_iter().collect());
+    assert_eq!(earlier.last(), trio.lanes[0].shards[0].raft.last());
+
+    restart_with(&mut trio, 0, |_| {});
+    trio.run_for(20 * TIMEOUT);
+    assert!(!trio.lanes[2].accept_loss(SHARD, earlier.name));
+    trio.run_for(20 * TIMEOUT);
+    assert!(!has_leader(&trio, 0..3));
+
+    let name = trio.lanes[2].loss(SHARD).unwrap().name;
+    assert!(trio.lanes[2].accept_loss(SHARD, name) && !trio.lanes[2].accept_loss(SHARD, name));
+    trio.run_until(40 * TIMEOUT, |trio| has_leader(trio, 0..3) && !is_in_doubt(trio, 1) && !is_in_doubt(trio, 2));
+    assert_eq!(trio.lanes[1].loss(SHARD), None);
+}
+
+#[test]
 fn sketch_that_is_damaged_on_its_way_is_refused() {
     let mut trio = trio_with_records();
     let (mut question, _) = RepairMessage::Survey { shard: SHARD, round: 1, from: Index::ZERO }.encode();

@@ -109,6 +109,12 @@ impl LogJournal {
         self.request_snapshot();
     }
 
+    /// Forgets the votes, terms and members of all shards. The snapshot of the opening then erases them.
+    pub(super) fn uncover_all(&mut self) {
+        assert!(self.is_snapshot_due, "only a journal that has just opened forgets its facts");
+        self.shards.fill(None);
+    }
+
     pub(super) fn covers(&self, position: usize) -> bool {
         self.shards.get(position).is_some_and(Option::is_some)
     }

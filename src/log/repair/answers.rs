@@ -40,23 +40,17 @@ pub(crate) struct SurveyAnswers {
 /// The result of a round in which every awaited node has answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RoundEnd {
-    /// The highest last entry of the peers.
+    /// The highest last entry of all nodes.
     pub(crate) last: EntryId,
     /// The highest entry of the peers that the node may have acknowledged. It has lost none of a term after its floor.
-    last_acknowledged: EntryId,
+    pub(crate) floor: EntryId,
     /// The highest term in which the node may have voted.
     pub(crate) term: Term,
-    /// Whether the node may have been the only voter. That includes the only outgoing voter: it can have sent the joint
-    /// step, lost that step in a crash, and led alone again.
-    pub(crate) was_alone: bool,
-}
-
-impl RoundEnd {
-    /// Returns a floor for a shard in doubt. An only voter gets none, because it may have committed entries that no
-    /// other node has ever had.
-    pub(crate) fn floor(&self) -> Option<EntryId> {
-        (!self.was_alone).then_some(self.last_acknowledged)
-    }
+    /// The voters in doubt.
+    pub(crate) doubtful: NodeSet,
+    /// Whether the new floor may give up a committed entry. The node must not use this result before an operator has
+    /// accepted that loss.
+    pub(crate) needs_consent: bool,
 }
 
 impl SurveyAnswers {
@@ -144,31 +138,39 @@ impl SurveyAnswers {
             return None;
         }
         self.answered = NodeSet::default();
-        let Members { voters, outgoing, .. } = self.members(surveyor);
         let peers = self.sketches().map(|(_, sketch)| sketch);
+        let floor = peers.map(|sketch| sketch.last_up_to(surveyor.floor.term)).max().unwrap_or_default();
+        let may_have_lost = self.is_majority_in_doubt(surveyor) && self.end_of_leader(surveyor).is_none();
         Some(RoundEnd {
-            last: peers.clone().map(|sketch| sketch.last).max().unwrap_or_default(),
-            last_acknowledged: peers.clone().map(|it| it.last_up_to(surveyor.floor.term)).max().unwrap_or_default(),
+            last: self.with_own(surveyor).map(|sketch| sketch.last).max().unwrap_or_default(),
+            floor,
             term: self.term_max(surveyor),
-            was_alone: [voters, outgoing].contains(&NodeSet::from_iter([surveyor.node])),
+            doubtful: self.doubtful(surveyor).intersection(self.members(surveyor).electors()),
+            needs_consent: may_have_lost && floor < surveyor.floor,
         })
     }
 
-    /// Returns whether a majority of the voters is in doubt. Their holes may have taken every copy of a committed
-    /// entry, and no answer would show that.
-    pub(crate) fn is_majority_in_doubt(&self, surveyor: &Surveyor) -> bool {
-        let voters = self.members(surveyor).voters;
+    /// Returns the nodes that may lack entries which they have acknowledged.
+    fn doubtful(&self, surveyor: &Surveyor) -> NodeSet {
         let all = self.sketches().chain([(surveyor.node, &surveyor.own)]);
-        let doubtful = all.filter(|(node, it)| voters.contains(*node) && (it.is_in_doubt || it.is_suspended));
-        doubtful.count() >= voters.majority()
+        all.filter(|(_, sketch)| sketch.is_in_doubt || sketch.is_suspended).map(|(node, _)| node).collect()
     }
 
-    /// Returns the highest term in which a suspended shard may have voted. Another suspended node may have taken its
-    /// lost term from this node's sketch, so that sketch then counts, too.
+    /// Returns whether a majority of the voters is in doubt. They may have lost every copy of a committed entry, and no
+    /// answer would show that. The outgoing voters count by themselves, because a leader without the joint step needs
+    /// no others.
+    fn is_majority_in_doubt(&self, surveyor: &Surveyor) -> bool {
+        let Members { voters, outgoing, .. } = self.members(surveyor);
+        let doubtful = self.doubtful(surveyor);
+        [voters, outgoing].into_iter().any(|set| set.intersection(doubtful).len() >= set.majority())
+    }
+
+    /// Returns the highest term in which a suspended shard may have voted. This node's own sketch counts, too, if
+    /// another suspended node may have taken its lost term from there, or if no witness of an election may be left.
     fn term_max(&self, surveyor: &Surveyor) -> Term {
         let others = self.sketches().map(|(_, sketch)| sketch);
-        let own = others.clone().any(|sketch| sketch.is_suspended).then_some(&surveyor.own);
-        others.chain(own).map(LogSketch::term_max).max().unwrap_or_default()
+        let is_unwitnessed = others.clone().any(|sketch| sketch.is_suspended) || self.is_majority_in_doubt(surveyor);
+        others.chain(is_unwitnessed.then_some(&surveyor.own)).map(LogSketch::term_max).max().unwrap_or_default()
     }
 }
 
@@ -197,7 +199,7 @@ mod tests {
             peer.keep_from(Index(from));
             let mut answers = SurveyAnswers::default();
             answers.add(NodeId(2), 0, peer);
-            answers.finish_round(&surveyor(LogSketch::default(), floor_term))?.floor()
+            answers.finish_round(&surveyor(LogSketch::default(), floor_term)).map(|end| end.floor)
         };
         assert_eq!([1, 2, 3].map(|term| floor(term, 1)), [id(1, 3), id(1, 3), id(3, 6)].map(Some));
         assert_eq!(floor(1, 4), Some(id(3, 6)));
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn only_outgoing_voter_gets_no_floor() {
+    fn only_outgoing_voter_needs_consent_and_skips_terms() {
         let alone = Members::of_voters([NodeId(1)]);
         let mut own = LogSketch::default();
         own.in_force.members = alone;
@@ -237,18 +239,23 @@ mod tests {
         peer.is_linked = true;
         let mut answers = SurveyAnswers::default();
         answers.add(NodeId(2), 0, peer);
-        assert_eq!(answers.finish_round(&surveyor).map(|end| end.floor()), Some(None));
+        let end = answers.finish_round(&surveyor).map(|end| (end.needs_consent, end.term));
+        assert_eq!(end, Some((true, surveyor.own.term_max())));
     }
 
     /// Commits await no learner, so its log may lack committed entries.
     #[test]
-    fn only_voter_gets_no_floor_from_a_learner() {
+    fn only_voter_needs_consent_until_its_floor_is_as_low_as_the_log_of_its_learner() {
         let mut sketch = LogSketch { last: id(1, 3), is_linked: true, ..LogSketch::default() };
         sketch.in_force.members =
             Members { learners: NodeSet::from_iter([NodeId(2)]), ..Members::of_voters([NodeId(1)]) };
-        let mut answers = SurveyAnswers::default();
-        answers.add(NodeId(2), 0, sketch.clone());
-        assert_eq!(answers.finish_round(&surveyor(sketch, 1)).map(|end| end.floor()), Some(None));
+        for (floor, needs_consent) in [(id(1, u64::MAX), true), (id(1, 4), true), (id(1, 3), false)] {
+            let mut answers = SurveyAnswers::default();
+            answers.add(NodeId(2), 0, sketch.clone());
+            let own = LogSketch { last: id(1, 2), is_in_doubt: true, ..sketch.clone() };
+            let end = answers.finish_round(&Surveyor { floor, ..surveyor(own, 1) });
+            assert_eq!(end.map(|end| end.needs_consent), Some(needs_consent), "{floor}");
+        }
     }
 
     #[test]

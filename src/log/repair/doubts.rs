@@ -39,6 +39,10 @@ impl OpenDoubts {
         debug_assert_eq!(self.unlinked, shards.logs.iter().filter(|log| log.is_unlinked()).count());
     }
 
+    pub(in crate::log) fn begin_doubt(&mut self, log: &mut ShardLog) {
+        self.in_doubt += usize::from(!core::mem::replace(&mut log.is_in_doubt, true));
+    }
+
     pub(in crate::log) fn end_doubt(&mut self, log: &mut ShardLog) {
         self.in_doubt -= usize::from(core::mem::take(&mut log.is_in_doubt));
     }

@@ -112,10 +112,10 @@ impl Repairer {
         self.batches.is_idle() && self.patches.is_idle() && !self.holes.has_open()
     }
 
-    /// Returns whether the log has damage that is not repaired yet, or a doubt.
+    /// Returns whether the log has damage that is not repaired yet.
     pub(in crate::log) fn has_damage(&self) -> bool {
         let is_repairing = self.batches.has_damage() || self.holes.has_damage() || !self.patches.is_idle();
-        is_repairing || self.has_lost_files || self.doubts.has_any()
+        is_repairing || self.has_lost_files
     }
 
     /// Returns whether a read or a write of a repair uses this segment.

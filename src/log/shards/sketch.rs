@@ -128,7 +128,7 @@ pub(crate) struct LogSketch {
     /// Whether the node may have lost a later term.
     pub(crate) is_suspended: bool,
     /// Whether the node may have lost its last entries.
-    pub(in crate::log) is_in_doubt: bool,
+    pub(crate) is_in_doubt: bool,
     /// Whether any shard of its log may have a writer.
     pub(in crate::log) has_writers: bool,
     /// Whether it cannot read the entry that tells the state of the shard's writer.

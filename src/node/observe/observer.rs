@@ -202,6 +202,10 @@ impl Observer for LaneObserver {
         log(Level::Error, format_args!("shard {shard}: {what}"));
     }
 
+    fn loss_accepted(&mut self, shard: ShardId, what: &dyn core::fmt::Display) {
+        log(Level::Warning, format_args!("shard {shard}: {what}"));
+    }
+
     fn log_repair(&mut self, note: &RepairNote) {
         let lane = self.lane;
         match note {

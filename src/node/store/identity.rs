@@ -4,6 +4,7 @@
 //! data_dir/lock            held (flock) while a node runs; holds its process id
 //! data_dir/identity.toml   the cluster, the node, the shared settings, and the store id of the directory
 //! data_dir/incarnation     a number that rises at each start and while the node runs
+//! data_dir/original        states its own inode and birth time, which reveals a copy: see `original.rs`
 //! data_dir/older-copy      there once a peer has rejected the directory as an older copy: the number no longer rises
 //! data_dir/peers.toml      the data directories of the peers: store id and newest incarnation
 //! data_dir/history.toml    the founding and the level, and the newest run of each peer: see `founding.rs`
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
 use super::founding::{SharedFounding, sort_checkpoints};
-use super::{holds, journal, migration};
+use super::{holds, journal, migration, original};
 use crate::checkpoint::CheckpointStore;
 use crate::config::{Config, MemberRole, lane_directory};
 use crate::identity::{Identity, PeerRecord, PeerRecords, StoreIncarnation};
@@ -77,6 +78,7 @@ pub(crate) struct DataDir {
     pub(crate) first_learners: Vec<NodeId>,
     /// Checksum of the backup with which the cluster began; 0: none.
     pub(crate) backup: u16,
+    pub(crate) original: original::OriginalFile,
     lock: LockedFile,
 }
 
@@ -219,6 +221,7 @@ impl DataDir {
         if holds::end_expired(&path).map_err(|error| StartError::data_dir(&path, "cannot remove way-back", error))? {
             crate::logging::log_info(format_args!("the hold for a release before 0.1.3 has ended with this upgrade"));
         }
+        let original = original::OriginalFile::check(&path, config.lanes)?;
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
         let peers =
@@ -232,6 +235,7 @@ impl DataDir {
             first_voters,
             first_learners,
             backup: identity.backup,
+            original,
             lock,
         })
     }

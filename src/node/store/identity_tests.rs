@@ -17,6 +17,7 @@ fn opened(path: &Path) -> DataDir {
         first_voters: Vec::new(),
         first_learners: Vec::new(),
         backup: 0,
+        original: original::OriginalFile::check(path, 1).unwrap(),
         lock: lock(path).unwrap(),
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod identity;
 pub(crate) mod journal;
 pub(super) mod migration;
 pub(crate) mod notes;
+pub(super) mod original;
 pub(super) mod purposes;
 pub(super) mod scrubber;
 pub mod verify;

@@ -98,9 +98,15 @@ impl ModelCluster {
     /// Takes one of the listed steps. The state is void after an error.
     pub(super) fn take(&mut self, step: CourseStep, setting: &ModelSetting) -> Result<(), CourseEnd> {
         match step.peer() {
-            Some(peer) => self.exchange(step, peer, setting),
-            None => self.take_alone(step, setting),
+            Some(peer) => self.exchange(step, peer, setting)?,
+            None => self.take_alone(step, setting)?,
         }
+        for at in 0..self.nodes.len() {
+            if std::mem::take(&mut self.nodes[at].has_consent) {
+                self.promises.accept_loss(&self.nodes);
+            }
+        }
+        Ok(())
     }
 
     fn take_alone(&mut self, step: CourseStep, setting: &ModelSetting) -> Result<(), CourseEnd> {

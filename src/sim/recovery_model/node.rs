@@ -50,6 +50,8 @@ pub(super) struct RecoveringNode {
     pub(super) is_in_doubt: bool,
     pub(super) is_unlinked: bool,
     pub(super) is_suspended: bool,
+    /// Whether the node has needed consent in the present step. The operator gives it at once.
+    pub(super) has_consent: bool,
     pub(super) floor: EntryId,
     pub(super) survey: Option<Rc<ModelSurvey>>,
 }

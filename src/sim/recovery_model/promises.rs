@@ -85,16 +85,27 @@ impl CoursePromises {
         self.led.last().is_some_and(|led| nodes.iter().all(|node| node.stated_term(setting) < Term((*led).into())))
     }
 
+    /// Gives up the last committed entries that have no copy, and the entries of earlier terms that they have
+    /// committed. Nothing protects such an entry from a leader of a term in between.
+    pub(super) fn accept_loss(&mut self, nodes: &[RecoveringNode]) {
+        let is_safe =
+            |(index, entry): &(u8, &PromisedEntry)| entry.term == entry.committed_in && entry.has_copy(nodes, *index);
+        let kept = self.entries().rfind(is_safe).map_or(0, |(index, _)| index);
+        self.committed.truncate(kept.into());
+    }
+
     /// Notes the committed entries that have lost their last copy. Returns whether the assumption still holds.
     ///
-    /// Some node must be able to read each committed entry. There are two exceptions. An only voter may lose the last
-    /// entries that it has committed alone. A setting may allow gaps before an entry with a copy.
+    /// Some node must be able to read each committed entry. There are three exceptions. An only voter may lose the
+    /// last entries that it has committed alone. A setting may allow that for all voters, if no log holds these entries
+    /// any more. A setting may also allow gaps before an entry with a copy.
     pub(super) fn note_losses(&mut self, nodes: &[RecoveringNode], setting: &ModelSetting) -> bool {
         let last = self.committed.len();
         let mut has_later_copy = false;
         for (at, entry) in self.committed.iter().enumerate().rev() {
             let has_copy = entry.has_copy(nodes, at as u8 + 1);
-            let may_vanish = if has_later_copy { setting.allows_gaps } else { entry.is_lone };
+            let is_cut_off = setting.loses_ends && nodes.iter().all(|node| !entry.is_in(&node.disk.log, at as u8 + 1));
+            let may_vanish = if has_later_copy { setting.allows_gaps } else { entry.is_lone || is_cut_off };
             if !has_copy && !may_vanish {
                 return false;
             }

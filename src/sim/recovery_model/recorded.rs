@@ -67,9 +67,10 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 12] = [
                 campaign(1) ask(1,3) win(1)",
     },
     RecordedCourse {
-        word: "without=only-voter",
-        setting: "1 learners=1 elections=2 marks=1 losses=1",
-        steps: "mark(1) campaign(1) win(1) lose(1) answer(1,2) campaign(1) win(1)",
+        word: "without=consent",
+        setting: "123 elections=1 records=1 marks=2 losses=2 lost-ends",
+        steps: "mark(1) mark(2) propose(1) send(1,2,2) commit(1) lose(1) lose(2) answer(1,2) answer(1,3) campaign(1) \
+                ask(1,3) win(1)",
     },
     RecordedCourse {
         word: "without=floor-from-term",
@@ -103,7 +104,7 @@ const ONLY_WITHOUT_JOURNALS: [&str; 4] =
 /// Courses that break a promise although each node has a journal. They concern only the end of a log.
 const WITH_JOURNALS: [RecordedCourse; 3] = [
     RecordedCourse {
-        word: "without=only-voter",
+        word: "without=consent",
         setting: "1 learners=1 elections=1 records=1 marks=1 losses=1 journals=12",
         steps: "mark(1) propose(1) commit(1) lose(1) answer(1,2) campaign(1) win(1)",
     },
@@ -122,7 +123,7 @@ const WITH_JOURNALS: [RecordedCourse; 3] = [
 ];
 
 /// Settings and courses that would break a promise without a detail of a rule. The model cannot remove these details.
-const DETAILS: [(&str, &str); 3] = [
+const DETAILS: [(&str, &str); 4] = [
     // The entries move from node 2 to node 1. Node 3 asks again, and does not take a replaced entry of the learner.
     (
         "123 learners=1 elections=1 records=3 holes=2",
@@ -135,7 +136,9 @@ const DETAILS: [(&str, &str); 3] = [
         "propose(1) propose(1) mark(2) send(1,2,3) commit(1) hole(1,2,2) lose(2) answer(1,2) answer(1,3) answer(2,1) \
          answer(2,3) campaign(3) ask(3,2) win(3)",
     ),
-    // The only outgoing voter waits, too.
+    // An only voter skips terms, because no peer may know the terms in which it has led.
+    ("1 learners=1 elections=2 marks=1 losses=1", "mark(1) campaign(1) win(1) lose(1) answer(1,2) campaign(1) win(1)"),
+    // The only outgoing voter does so, too.
     (
         "1,123 elections=2 crashes=1 marks=1 losses=1 late-flush",
         "change(1) send(1,2,2) crash(1) mark(1) campaign(1) win(1) lose(1) answer(1,2) answer(1,3) campaign(2) \

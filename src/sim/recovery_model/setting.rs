@@ -23,7 +23,7 @@ pub(super) enum RecoveryRule {
     OwnTerm,
     PeersBeforeFloor,
     Learners,
-    OnlyVoter,
+    Consent,
 }
 
 /// The rules, with their names in a setting and in `docs/recovery.md`.
@@ -39,7 +39,7 @@ pub(super) const RULES: [(RecoveryRule, &str); 12] = [
     (RecoveryRule::OwnTerm, "own-term"),
     (RecoveryRule::PeersBeforeFloor, "peers-before-floor"),
     (RecoveryRule::Learners, "learners"),
-    (RecoveryRule::OnlyVoter, "only-voter"),
+    (RecoveryRule::Consent, "consent"),
 ];
 
 /// The number of steps of each limited kind that a course may still take.
@@ -73,6 +73,8 @@ pub(super) struct ModelSetting {
     pub(super) shares_commits: bool,
     /// Whether a committed entry may lose its last copy, as long as a later committed entry has a copy.
     pub(super) allows_gaps: bool,
+    /// Whether the last committed entries may vanish from all logs.
+    pub(super) loses_ends: bool,
     /// Whether a leader and its voters may lose a term that their own counts of starts do not reach.
     pub(super) loses_skips: bool,
     removed: Option<RecoveryRule>,
@@ -115,6 +117,7 @@ impl ModelSetting {
                 "late-flush" => self.flushes_late = true,
                 "commits" => self.shares_commits = true,
                 "gaps" => self.allows_gaps = true,
+                "lost-ends" => self.loses_ends = true,
                 "lost-skips" => self.loses_skips = true,
                 _ => return None,
             }

@@ -16,6 +16,7 @@ pub(super) struct SketchSource {
     disk: ModelDisk,
     is_linked: bool,
     is_leader: bool,
+    is_in_doubt: bool,
     /// The count of a node that is suspended and in doubt, and has no journal.
     starts: Option<DoubtfulStarts>,
 }
@@ -45,6 +46,7 @@ impl SketchSource {
         sketch.last = log.last();
         sketch.is_linked = self.is_linked;
         sketch.is_leader = self.is_leader;
+        sketch.is_in_doubt = self.is_in_doubt;
         let members = setting.members[log.members_position()];
         sketch.in_force = NamedMembers { index: log.members_index().into(), members };
         if self.is_linked {
@@ -88,6 +90,7 @@ impl RecoveringNode {
             disk: ModelDisk { candidate: 0, ..self.disk },
             is_linked: !self.is_unlinked,
             is_leader: matches!(self.role, ModelRole::Leader(_)),
+            is_in_doubt: self.is_in_doubt,
             starts: (self.is_suspended && self.is_in_doubt && !self.has_journal(setting)).then_some(self.starts),
         }
     }
@@ -213,16 +216,17 @@ impl RecoveringNode {
     /// Lowers the floor and begins the next round, if every awaited node has answered in this round.
     fn finish_round(&mut self, answers: &mut SurveyAnswers, setting: &ModelSetting) {
         let mut surveyor = self.surveyor(setting);
+        if !setting.has(RecoveryRule::SkippedTerms) {
+            surveyor.own = SketchSource { starts: None, ..self.sketch_source(setting) }.sketch(setting);
+        }
         if !setting.has(RecoveryRule::OwnTerm) {
             surveyor.own.term = Term(0);
         }
-        let Some(mut end) = answers.finish_round(&surveyor) else { return };
-        end.was_alone &= setting.has(RecoveryRule::OnlyVoter);
-        if let Some(floor) = end.floor() {
-            self.floor = self.floor.min(floor);
-            if std::mem::take(&mut self.is_suspended) {
-                self.forgo_term(end.term, setting);
-            }
+        let Some(end) = answers.finish_round(&surveyor) else { return };
+        self.has_consent = end.needs_consent && setting.has(RecoveryRule::Consent);
+        self.floor = self.floor.min(end.floor);
+        if std::mem::take(&mut self.is_suspended) {
+            self.forgo_term(end.term, setting);
         }
     }
 }

@@ -24,6 +24,7 @@ impl Request<'_> {
             | Request::Change { change: Some(_), .. }
             | Request::Charter { .. }
             | Request::Resync { .. }
+            | Request::AcceptLoss { .. }
             | Request::Checkpoint { .. } => operates,
             Request::Relay { .. } | Request::Inbox { .. } => *access == Access::Gateway,
             Request::Lease { .. } | Request::Confirm { .. } | Request::Declare { .. } => *access == Access::All,
@@ -71,6 +72,7 @@ mod tests {
         let operate = [
             Request::SetMembers { request: 1, shard, voters, learners },
             Request::Change { request: 1, shard, change },
+            Request::AcceptLoss { request: 1, shard, name: 1 },
         ];
         let read = [Request::Status { request: 1, shard }, Request::Base { request: 1, shard }];
         let roles = [

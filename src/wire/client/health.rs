@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use super::{GatewayReport, NodeFacts, SaveProblem};
+use super::{GatewayReport, LossReport, NodeFacts, SaveProblem};
 use crate::types::{NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
@@ -95,8 +95,8 @@ pub(crate) enum Symptom {
     MachineFull = 43,
     /// The node's engine needs a shard that a state machine or Kafka has.
     ShardTaken = 44,
-    /// A majority of the voters has recently started with a hole, so the last committed entries may be lost.
-    PossibleLoss = 45,
+    /// The node has gone on after a possible loss, without consent. Only nodes of release 0.1.3 report it.
+    PassedLoss = 45,
     /// The cluster has bundles or a takeover, or the node has a checkpoint.
     ExpectsCheckpoints = 46,
     /// The node leads and rejects records, because it has lost its log and hears too few fit voters.
@@ -176,6 +176,8 @@ pub(crate) struct HealthReport {
     pub(crate) other_reclaim: NodeSet,
     /// The number of the cluster's level, as far as the node knows. Release 0.1.3 leaves it 0.
     pub(crate) level: u64,
+    /// The possible loss at which the node has stopped the shard.
+    pub(crate) loss: LossReport,
 }
 
 impl HealthReport {

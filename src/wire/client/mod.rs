@@ -10,7 +10,7 @@
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
 //!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change,
 //!                              37 resync (see `resync.rs`), 38 engine's figures, 39 chain, 40 charter (all since
-//!                              version 7)
+//!                              version 7), 41 accept loss (only to a node that reports one; see `loss.rs`)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch;
 //!                              40: 0 claim, 1 keep, 2 drop the oldest, 3 give up; else 0
@@ -18,7 +18,7 @@
 //!          4 shard        u32
 //!          8 request      u64
 //!         16 position     u64  1, advance, 17: timestamp; 2: from; 8: through; 11, 36: the voters
-//!         24 session      u64  1; 11, 36: the learners
+//!         24 session      u64  1; 11, 36: the learners; 41: the name of the loss
 //!         32 serial       u64  1
 //!         40 number       u32  1, advance, end of epoch, cut epoch, 17: epoch; 2: bytes_max; 4: the next leader;
 //!                              register: the stream; 32: the number of streams
@@ -67,6 +67,7 @@ mod facts;
 mod health;
 mod latencies;
 mod lease;
+mod loss;
 mod members;
 mod outcome;
 mod relay;
@@ -90,6 +91,7 @@ pub(crate) use self::health::{HealthReport, Symptom};
 pub use self::latencies::{RecordStage, decode_latencies, encode_latencies};
 pub use self::lease::LeaseRequest;
 pub(crate) use self::lease::{LeaseAnswer, LeaseReport};
+pub(crate) use self::loss::LossReport;
 pub use self::members::ShardMembers;
 #[cfg(feature = "client")]
 pub(crate) use self::members::decode_founding;
@@ -211,6 +213,9 @@ pub enum Request<'a> {
     Chain { request: u64, shard: ShardId },
     /// Changes the shard's charter. Answered once a majority has it.
     Charter { request: u64, shard: ShardId, change: CharterChange },
+    /// Lets the shard go on after the possible loss that this node reports under this name. The answer is `Accepted`,
+    /// or `Invalid` if the node reports no such loss.
+    AcceptLoss { request: u64, shard: ShardId, name: u64 },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -318,6 +323,7 @@ const RESYNC: u8 = 37;
 const FIGURES: u8 = 38;
 const CHAIN: u8 = 39;
 const CHARTER: u8 = 40;
+const ACCEPT_LOSS: u8 = 41;
 
 impl Request<'_> {
     /// Returns the request's row. The payload is the row's body.
@@ -391,6 +397,9 @@ impl Request<'_> {
             Request::Figures { request, shard } => plain(FIGURES, request, shard),
             Request::Chain { request, shard } => plain(CHAIN, request, shard),
             Request::Charter { request, shard, change } => change.row(request, shard),
+            Request::AcceptLoss { request, shard, name } => {
+                RequestRow { session: name, ..plain(ACCEPT_LOSS, request, shard) }
+            }
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
@@ -491,6 +500,7 @@ fn decode_request_row<'a>(
         FIGURES => Request::Figures { request, shard },
         CHAIN => Request::Chain { request, shard },
         CHARTER => Request::Charter { request, shard, change: CharterChange::from_row(&row)? },
+        ACCEPT_LOSS => Request::AcceptLoss { request, shard, name: row.session },
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };

@@ -2,7 +2,6 @@
 
 mod list;
 
-use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -12,7 +11,7 @@ use plimsoll::types::{ChangeStatus, MemberChange, NodeId, NodeSet, Refusal, Shar
 use plimsoll::wire::client::ShardMembers;
 use serde_json::json;
 
-use crate::common::{ClusterArgs, counted, print_error};
+use crate::common::{ClusterArgs, ask, counted, is_interactive, print_error};
 use plimsoll::client::overview::Overview;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
@@ -195,10 +194,6 @@ fn describe_earlier_release(overview: &Overview, nodes: NodeSet) -> Option<Strin
     crate::status::describe_problem(overview, "earlier_release", nodes)
 }
 
-fn is_interactive() -> bool {
-    std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
-}
-
 /// Names the nodes that a change removes. On a terminal, asks before the cluster survives fewer failures. Each pair
 /// has the voters and the learners.
 fn confirm(
@@ -234,13 +229,7 @@ fn confirm(
     } else if !loses_engines {
         return Ok(());
     }
-    if is_confirmed || !is_interactive() {
-        return Ok(());
-    }
-    eprint!("Continue? [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer).map_err(CommandError::context("reading the answer"))?;
-    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+    if is_confirmed || !is_interactive() || ask("Continue?")? {
         return Ok(());
     }
     Err(CommandError("nothing has changed; `plimsoll members add` adds a node, and keeps the others".to_owned()))

@@ -189,10 +189,10 @@ impl Overview {
         let shards: std::collections::BTreeSet<ShardId> = waits.map(|(_, shard)| shard).collect();
         let first_shard = shards.first().copied().unwrap_or_default();
         let shards = crate::health::Occurrence { nodes, shards: shards.len() as u32, first_shard };
-        let waiting = format!("node {nodes}, which has a hole in its log, goes on with {shards}");
+        let waiting = format!("node {nodes}, which may have lost entries, goes on with {shards}");
         format!(
             "node {awaited} {}",
-            Problem::Awaited.text().replacen("a node with a hole in its log goes on", &waiting, 1)
+            Problem::Awaited.text().replacen("a node that may have lost entries goes on", &waiting, 1)
         )
     }
 

@@ -14,7 +14,7 @@ pub use self::engines::{ApplyFailure, EngineActivity};
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
-use crate::client::{Client, ClientError, ShardCharter};
+use crate::client::{Client, ClientError, PossibleLoss, ShardCharter};
 use crate::health::Verdict;
 use crate::raft::Role;
 use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
@@ -226,6 +226,18 @@ impl Overview {
     /// Returns the charter of a shard according to its leader, if that node answers.
     pub fn charter(&self, shard: ShardId) -> Option<ShardCharter> {
         ShardCharter::of(self.reports.get(&(self.leader(shard)?, shard))?)
+    }
+
+    /// Returns the possible losses that keep shards without a leader, by shard and then by node.
+    pub fn possible_losses(&self) -> Vec<PossibleLoss> {
+        let mut losses = Vec::new();
+        for shard in self.shards.clone().map(ShardId).filter(|shard| self.leader(*shard).is_none()) {
+            for node in self.nodes.iter().filter(|node| node.status(shard).is_some()).map(|node| node.node) {
+                let report = self.reports.get(&(node, shard));
+                losses.extend(report.and_then(|report| PossibleLoss::of(node, shard, report.loss)));
+            }
+        }
+        losses
     }
 
     /// Returns one of `nodes` and one of `others` that both answer, and lack a link in some lane.
