@@ -281,3 +281,21 @@ fn known_loss_of_a_stopped_node_fails_the_check_and_the_import() {
         }
     }
 }
+
+#[test]
+fn earlier_stand_in_is_a_loss_only_if_it_ends_a_stream() {
+    for streams in [false, true] {
+        let directory = temp_dir();
+        let shard = ShardId(0);
+        let lost = EntryId { term: crate::types::Term(1), index: Index(2) };
+        let mut stand_in = [0; crate::limits::RECORD_HEADER_BYTES];
+        record::encode(RecordHeader::stand_in(shard, lost, lost.index), &[], &mut stand_in);
+        let mut output = BackupOutput::create(directory.path()).unwrap();
+        output.add_shard(Index::ZERO, &[]).unwrap();
+        let entries = [entry(shard, 1, b"sound"), stand_in.to_vec(), entry(shard, 3, b"later")];
+        output.append(shard, &entries.concat(), Index(3)).unwrap();
+        output.finish(Backup::without_shards(CLUSTER, streams, false), None, None).unwrap();
+        let refusal = verify(directory.path()).err();
+        assert_eq!(refusal.is_some_and(|it| it.contains("entries 2 to 3 of shard 0 are left out")), streams);
+    }
+}

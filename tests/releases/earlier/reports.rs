@@ -35,7 +35,13 @@ fn start(program: &Path) -> Cluster {
     let options = ClusterOptions { shards: 3, kafka_shards: 2, admin: true, sealed: false, links, tune, ..small };
     let mut cluster = cluster(program, &options);
     cluster.start_all().unwrap();
-    wait_for("all is well", || command(&cluster, "status").output().unwrap().status.success());
+    wait_for("nothing is missing but an engine", || {
+        let output = command(&cluster, "status --json").output().unwrap();
+        let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        status["findings"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(|it| it["problem"] == "no_engine" || it["effect"] == "warning"))
+    });
     // A node begins its overview at the first request.
     wait_for("the overview lists the nodes", || get(&cluster, "/overview.json").is_some_and(|it| it.contains("[{")));
     cluster
