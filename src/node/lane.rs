@@ -275,7 +275,7 @@ impl LaneBuilder {
         opened.disk_mut().keep_journal(files, reactor)?;
         let copies = copies.each_ref().map(Vec::as_slice);
         if self.is_copy {
-            return Ok(Some(opened.open_journal_of_copy(copies)));
+            return Ok(Some(opened.open_journal_of_copy(copies, shards)));
         }
         let covered = opened.open_journal(copies, shards);
         if covered < shards.len() && opened.describe_hole().is_some() {

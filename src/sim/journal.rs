@@ -106,7 +106,7 @@ impl Simulator {
         self.env.borrow_mut().nodes[node].disk.journal.begin(&options);
         let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
         if self.env.borrow().nodes[node].disk.copy_state.is_copy {
-            let doubts_write = log.open_journal_of_copy(copies.each_ref().map(Vec::as_slice));
+            let doubts_write = log.open_journal_of_copy(copies.each_ref().map(Vec::as_slice), shards);
             let disk = &mut self.env.borrow_mut().nodes[node].disk;
             disk.copy_state.doubts_write = doubts_write;
             disk.journal.covers_all = false;

@@ -207,4 +207,16 @@ fn moved_lone_node_needs_consent_once_and_keeps_its_records_and_charters() {
     cluster.start(ONE).unwrap();
     assert!(records(&cluster).contains("before the move"));
     assert_eq!(run(&cluster, &["charter"]).stdout, charters);
+
+    // A copy without the journals has lost the charters, as the original would.
+    move_directory(&mut cluster, ONE);
+    for copy in ["journal-0000-a", "journal-0000-b"] {
+        fs::remove_file(cluster.config(ONE).data_dir.join(copy)).unwrap();
+    }
+    cluster.start(ONE).unwrap();
+    await_stop(&cluster, &[1]);
+    accept_loss(&cluster);
+    wait_for_nodes(&cluster, "the lost charter", || {
+        printed(&run(&cluster, &["status", "--json"])).contains("charter_lost")
+    });
 }

@@ -148,20 +148,21 @@ impl<D: Disk> Log<D> {
         covered.unwrap_or(0)
     }
 
-    /// Replaces [`Log::open_journal`] in a copy of a data directory. The original may have had later votes and entries,
+    /// Like [`Log::open_journal`], for a copy of a data directory. The original may have had later votes and entries,
     /// so every shard is in doubt, and only the charters of the journal count.
     ///
     /// Returns the write after which the log and its journal state these doubts. Until that write is durable, each
     /// start must call this function again.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
-    pub(crate) fn open_journal_of_copy(&mut self, copies: [&[u8]; 2]) -> u64 {
-        self.writer.journal_mut().open(copies, &mut self.shards);
+    pub(crate) fn open_journal_of_copy(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> u64 {
+        for log in &mut self.shards.logs {
+            self.repairer.doubts_mut().begin_doubt(log);
+        }
+        self.open_journal(copies, recovered);
         self.writer.journal_mut().uncover_all();
         for position in 0..self.shards.logs.len() {
-            self.repairer.doubts_mut().begin_doubt(&mut self.shards.logs[position]);
             self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::High);
         }
-        self.write_journal();
         self.writer.newest_write()
     }
 

@@ -109,10 +109,10 @@ impl LogJournal {
         self.request_snapshot();
     }
 
-    /// Forgets the votes, terms and members of all shards. The snapshot of the opening then erases them.
+    /// Forgets the votes, terms and members of all shards. A snapshot erases them before the next batch.
     pub(super) fn uncover_all(&mut self) {
-        assert!(self.is_snapshot_due, "only a journal that has just opened forgets its facts");
         self.shards.fill(None);
+        self.request_snapshot();
     }
 
     pub(super) fn covers(&self, position: usize) -> bool {
