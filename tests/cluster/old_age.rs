@@ -115,7 +115,7 @@ fn old_cluster_survives_two_holes_and_takes_a_new_disk() {
         lose_entry_in(&segment, INDEX + 200 * u64::from(node.0));
     }
     cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
+    crate::consent::accept_loss(&cluster);
     ledger.load(4, |ledger| ledger.acknowledged.len() >= 700);
     check(&cluster, &mut ledger);
     cluster.kill(NodeId(3)).unwrap();

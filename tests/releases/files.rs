@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::fixture::{Kind, WRITER_RECORDS, assert_records, command, first_segment_of, fixtures, output_of};
 use crate::support::{wait_for, wait_for_some};
-use crate::{NODE, archives, check_each, continues, history, start, unpack};
+use crate::{NODE, archives, check_each, continues, history, unpack};
 
 const SINCE: &[&str] = &["a50add3c"];
 
@@ -99,7 +99,8 @@ fn journals_keep_the_votes_that_logs_may_have_lost() {
                 }
                 lose_proofs(&cluster, node);
             }
-            start(&mut cluster);
+            cluster.start_all().unwrap();
+            output_of(&mut command(&cluster, "accept-loss --timeout 60"));
             assert_records(&cluster);
             wait_for("the doubt ends", || cluster.log(NODE).contains("the terms and votes of all shards"));
             cluster.signal(NODE, Signal::TERM).unwrap();

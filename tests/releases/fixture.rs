@@ -118,7 +118,9 @@ impl Kind {
     pub(crate) fn unpack(self, program: &Path, archive: &Path, name: &str) -> Cluster {
         println!("{} as cluster {name}", archive.display());
         let cluster = self.cluster(program, name);
-        output_of(Command::new("tar").arg("-xzmof").arg(archive).current_dir(cluster.directory()));
+        // With this file, each node would take its directory for a copy, and need consent.
+        let mut tar = Command::new("tar");
+        output_of(tar.args(["--exclude=original", "-xzmof"]).arg(archive).current_dir(cluster.directory()));
         cluster
     }
 
