@@ -34,7 +34,7 @@ pub enum ChangeError {
     /// Another change has begun, or the leader has not committed an entry of its own term yet.
     #[error("another change has begun, or the leader is new; retry later")]
     Busy,
-    /// There is no voter, there are too many, or a node would be both voter and learner.
+    /// There is no voter, there are too many, a node would be both voter and learner, or a founder would leave early.
     #[error("the members have no voter, too many, or a node that is both voter and learner")]
     Invalid,
 }
@@ -57,6 +57,8 @@ impl Raft {
         let leaves_at = now.plus(LEAVING_TIMEOUTS * self.timeouts.election);
         let last = self.log.last().index;
         if let RoleState::Leader(leader) = &mut self.state {
+            // An only voter has no check pending.
+            leader.quorum_check_at = leader.quorum_check_at.min(now.plus(self.timeouts.election));
             let all = members.all();
             // Acknowledgements of a former directory do not count for the new one.
             let is_new = |id| !before.all().contains(id) || before.stores.of(id) != members.stores.of(id);
