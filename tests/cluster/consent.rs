@@ -220,3 +220,20 @@ fn moved_lone_node_needs_consent_once_and_keeps_its_records_and_charters() {
         printed(&run(&cluster, &["status", "--json"])).contains("charter_lost")
     });
 }
+
+#[test]
+fn loss_that_a_checkpoint_covers_is_not_accepted() {
+    let tune = |config: &mut plimsoll::Config| config.engine.streams = true;
+    let mut cluster = started("loss-checkpoint", ClusterOptions { nodes: 1, tune, ..stable() });
+    move_directory(&mut cluster, ONE);
+    let config = cluster.config(ONE);
+    let store = plimsoll::CheckpointStore::new(config.checkpoints());
+    store.begin(config.cluster_id(), vec![plimsoll::Index(1000)]).unwrap().save().unwrap();
+    cluster.start(ONE).unwrap();
+    wait_for_nodes(&cluster, "the checkpoint is known", || {
+        printed(&run(&cluster, &["accept-loss", "--dry-run"])).contains("A checkpoint on node 1 covers lost entries")
+    });
+    let refused = run(&cluster, &["accept-loss"]);
+    assert!(refused.status.code() == Some(2) && printed(&refused).contains("`plimsoll import`"), "{refused:?}");
+    await_stop(&cluster, &[1]);
+}

@@ -44,6 +44,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     if shown.is_empty() || arguments.dry_run {
         return Ok(judge(&client, &overview));
     }
+    if let Some(node) = shown.values().find_map(|loss| loss.checkpoint_on) {
+        return Err(CommandError(format!(
+            "the engine's checkpoint on node {node} has transactions that the log has lost; nothing has changed. Keep \
+             them: pass that node's newest checkpoint to `plimsoll import` for a cluster with a new name"
+        )));
+    }
     if !arguments.yes && is_interactive() && !ask("Go on without these entries, for good?")? {
         return Err(CommandError::new("not confirmed; nothing has changed"));
     }

@@ -23,6 +23,9 @@ pub struct PossibleLoss {
     pub reached: Option<Index>,
     /// The voters that have started with a hole in the log, or from a copy of the data directory.
     pub voters: NodeSet,
+    /// A node whose engine's checkpoint covers lost entries. Such a loss cannot be accepted, because that engine would
+    /// skip the new entries at their indexes.
+    pub checkpoint_on: Option<NodeId>,
     name: u64,
 }
 
@@ -30,7 +33,9 @@ impl PossibleLoss {
     pub(super) fn of(node: NodeId, shard: ShardId, report: LossReport) -> Option<PossibleLoss> {
         let LossReport { name, reached, doubtful, .. } = report;
         let reached = (reached > 0).then_some(Index(reached));
-        report.exists().then_some(PossibleLoss { node, shard, last: report.last(), reached, voters: doubtful, name })
+        let checkpoint_on = (report.saved > report.last_index).then_some(node);
+        let last = report.last();
+        report.exists().then_some(PossibleLoss { node, shard, last, reached, voters: doubtful, checkpoint_on, name })
     }
 }
 
@@ -42,18 +47,19 @@ impl fmt::Display for PossibleLoss {
             Some(reached) => write!(f, "The later entries up to index {reached} at least are lost")?,
             None => write!(f, "If node {voters} had later entries, they are lost")?,
         }
-        Ok(())
+        self.checkpoint_on.map_or(Ok(()), |node| write!(f, ". A checkpoint on node {node} covers lost entries"))
     }
 }
 
 impl Client {
     /// Lets a node go on after a loss from [`Overview::possible_losses`](super::overview::Overview::possible_losses).
-    /// It needs no leader. Returns false, and changes nothing, if the node no longer reports that very loss.
+    /// It needs no leader. Returns false, and changes nothing, if the node no longer reports that very loss, or a
+    /// [checkpoint](PossibleLoss::checkpoint_on) covers lost entries.
     ///
     /// # Errors
     /// If the node does not answer within `timeout`, or the client is no operator.
     pub fn accept_loss(&mut self, loss: &PossibleLoss, timeout: Duration) -> Result<bool, ClientError> {
-        let &PossibleLoss { node, shard, name, .. } = loss;
+        let &PossibleLoss { node, shard, name, checkpoint_on: None, .. } = loss else { return Ok(false) };
         match self.request(node, shard, after(timeout), |request| Request::AcceptLoss { request, shard, name })? {
             Response::Outcome(Outcome::Accepted) => Ok(true),
             Response::Outcome(Outcome::Invalid) => Ok(false),

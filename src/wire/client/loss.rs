@@ -19,6 +19,8 @@ pub(crate) struct LossReport {
     pub(crate) reached: u64,
     /// The voters that may have lost entries.
     pub(crate) doubtful: NodeSet,
+    /// The last index that a checkpoint on this node covers.
+    pub(crate) saved: u64,
 }
 
 impl LossReport {

@@ -232,9 +232,15 @@ impl Overview {
     pub fn possible_losses(&self) -> Vec<PossibleLoss> {
         let mut losses = Vec::new();
         for shard in self.shards.clone().map(ShardId).filter(|shard| self.leader(*shard).is_none()) {
+            let first = losses.len();
             for node in self.nodes.iter().filter(|node| node.status(shard).is_some()).map(|node| node.node) {
                 let report = self.reports.get(&(node, shard));
                 losses.extend(report.and_then(|report| PossibleLoss::of(node, shard, report.loss)));
+            }
+            // One checkpoint forbids the consent of all nodes.
+            let checkpoint_on = losses[first..].iter().find_map(|loss: &PossibleLoss| loss.checkpoint_on);
+            for loss in &mut losses[first..] {
+                loss.checkpoint_on = checkpoint_on;
             }
         }
         losses
