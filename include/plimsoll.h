@@ -3,7 +3,8 @@
  * To replicate a transaction engine, pass its callbacks to a takeover, which decides when the engine leads. The leader
  * submits the writes of each transaction as a record. An engine needs only plimsoll_node, plimsoll_engine and
  * plimsoll_takeover; streams and replicas are the layer below. docs/engines.md is the guide, and has a node.toml for
- * this engine, which counts the bytes of its records:
+ * this engine, which counts the bytes of its records. Before its first run, found the cluster with
+ * `plimsoll create --empty` or plimsoll_node_create:
  *
  *   #include <plimsoll.h>
  *   #include <stdio.h>
@@ -817,7 +818,8 @@ plimsoll_status plimsoll_on_log(plimsoll_log_callback callback,
                                 void *context);
 
 // Starts a node in this process, with the configuration file at this path, as `plimsoll node` does. On PLIMSOLL_OK,
-// `*node` is a new handle: free it with plimsoll_node_close. Blocks until the node is ready. If a lane fails later,
+// `*node` is a new handle: free it with plimsoll_node_close. Blocks until the node is ready. A node with an empty data
+// directory then waits for its cluster: see plimsoll_node_create. If a lane fails later,
 // the whole node stops: its streams end, and plimsoll_node_close returns the reason. Any thread may call it.
 plimsoll_status plimsoll_node_open(const char *config_path,
                                    struct plimsoll_node **node);
@@ -827,10 +829,22 @@ plimsoll_status plimsoll_node_open(const char *config_path,
 plimsoll_status plimsoll_node_open_text(const char *config,
                                         struct plimsoll_node **node);
 
-// Makes the data directory of the configuration file at this path from an existing database, as `plimsoll import`
-// does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets a copy of them.
-// Call it for every first member of a new cluster, before its first start. On PLIMSOLL_OK, `*id` identifies the files:
-// nodes with different ids reject each other. PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
+// Founds a cluster in the data directory of the configuration file at this path, as `plimsoll create` does. Call it
+// once, for one voter, and only when a person asks for it: an empty directory may be a missing volume. With `empty`,
+// each engine's first `load` replaces its tables by empty tables. A cluster with engine.streams needs that, or
+// plimsoll_node_import instead; otherwise the call returns PLIMSOLL_CONFIG. PLIMSOLL_DATA_FOREIGN: the data directory
+// already belongs to a cluster, and is unchanged. PLIMSOLL_DATA_DIR: the data directory or a device cannot be used.
+// Any thread may call it.
+plimsoll_status plimsoll_node_create(const char *config_path,
+                                     bool empty);
+
+// Founds a cluster like plimsoll_node_create, with the configuration in this text. Any thread may call it.
+plimsoll_status plimsoll_node_create_text(const char *config, bool empty);
+
+// Founds a cluster with an existing database in the data directory of the configuration file at this path, as
+// `plimsoll import` does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets
+// a copy of them. Call it for one voter only, before its first start. On PLIMSOLL_OK, `*id` is a digest of the files.
+// PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
 // unchanged. PLIMSOLL_CHECKPOINT: the files cannot be read, or cannot be a checkpoint. PLIMSOLL_DATA_DIR: the data
 // directory or a device cannot be used. Blocks until the copy is durable. Any thread may call it.
 plimsoll_status plimsoll_node_import(const char *config_path,

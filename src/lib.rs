@@ -125,7 +125,7 @@ pub use self::{
 pub use self::{
     config::{Config, ConfigError, Member, load_client},
     local::{Cluster, ClusterOptions},
-    node::{ImportError, ImportedDatabase, Node, NodeError, StartError, Stopper},
+    node::{CreateError, ImportError, ImportedDatabase, Node, NodeError, StartError, Stopper},
 };
 
 // Modules for users.

@@ -149,6 +149,12 @@ impl StoreId {
         StoreId(u64::from(random) << 32 | 1)
     }
 
+    /// Returns the id that this directory gets if a cluster begins with it.
+    #[cfg(feature = "node")]
+    pub(crate) fn untagged(self) -> StoreId {
+        StoreId(self.0 | 2)
+    }
+
     /// Returns a number that distinguishes the directories with which nodes have joined an existing cluster. 0 for the
     /// first members.
     pub fn tag(self) -> u32 {

@@ -300,6 +300,7 @@ fn submits_through_a_takeover_allocate_nothing() {
     let cluster = Cluster::new("".as_ref(), &cluster_dir("allocations"), &shape).unwrap();
     let mut config = cluster.config(NodeId(1)).clone();
     config.engine.streams = true;
+    Node::create_empty(&config, false).unwrap();
     let node = Node::start(config).unwrap();
     let mut options = node.takeover_options();
     // The buffers wrap around and fill up.

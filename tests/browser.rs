@@ -78,6 +78,7 @@ fn page_shows_the_engines() {
     let mut config = cluster.config(NodeId(1)).clone();
     config.engine.streams = true;
     let address = config.admin.listen.unwrap();
+    Node::create_empty(&config, false).unwrap();
     let node = Node::start(config).unwrap();
     let takeover = Takeover::new(node.takeover_options()).unwrap();
     takeover.advertise("<b>db1</b>:5432").unwrap();

@@ -10,7 +10,7 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::{Engine, Epoch, Node, NodeId, OwnedStream, SafeRecord, ShardId, Stamp, SubmitFate, Takeover};
+use plimsoll::{Engine, Epoch, NodeId, OwnedStream, SafeRecord, ShardId, Stamp, SubmitFate, Takeover};
 
 use crate::support::{PATIENCE, cluster_dir, wait_for, wait_for_some};
 
@@ -89,7 +89,7 @@ fn bundled_transactions_allocate_nothing_on_leader_and_followers() {
     };
     let shape = ClusterOptions { nodes: 3, shards: 1, segment_mib: 16, chunks: 8, tune, ..ClusterOptions::default() };
     let cluster = Cluster::new("".as_ref(), &cluster_dir("bundle-allocations"), &shape).unwrap();
-    let nodes = [1, 2, 3].map(|id| Node::start(cluster.config(NodeId(id)).clone()).unwrap());
+    let nodes = [1, 2, 3].map(|id| cluster.embed(NodeId(id)).unwrap());
     let takeovers = nodes.each_ref().map(|node| {
         let mut options = node.takeover_options();
         options.streams = STREAMS;

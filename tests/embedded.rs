@@ -37,6 +37,7 @@ fn cluster(name: &str, nodes: u32, links: &[LinkKind]) -> Cluster {
 #[test]
 fn embedded_node_saves_peer_stores_while_running() {
     let cluster = cluster("embedded-stores", 2, &[LinkKind::Tcp]);
+    cluster.create().unwrap();
     let configs = [1, 2].map(|id| cluster.config(NodeId(id)).clone());
     let [one, two] = configs.clone().map(|config| std::thread::spawn(move || Node::start(config).unwrap()));
     let nodes = [one.join().unwrap(), two.join().unwrap()];

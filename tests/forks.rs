@@ -60,6 +60,7 @@ fn start_node(name: &str, has_streams: bool) -> (Cluster, Config, Node) {
     let mut config = cluster.config(NodeId(1)).clone();
     config.engine.streams = has_streams;
     config.engine.socket = Some(cluster.directory().join("socket"));
+    Node::create_empty(&config, false).unwrap();
     let node = Node::start(config.clone()).unwrap();
     (cluster, config, node)
 }

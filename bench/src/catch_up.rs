@@ -135,7 +135,6 @@ fn measure(arguments: &Arguments, interrupt: &Interrupt, cluster: &mut Cluster) 
     let before = load.measure(|passed| Ok(passed >= period))?;
     if arguments.replace {
         std::fs::remove_dir_all(&cluster.config(follower).data_dir).map_err(CommandError::new)?;
-        cluster.reconfigure(follower, |config| config.join = true).map_err(CommandError::new)?;
     }
     let all = cluster.ids();
     let (watch, client) =

@@ -194,6 +194,7 @@ fn submit_calls(bytes: usize, duration: Duration, interrupt: &Interrupt) -> Resu
     let program = std::env::current_exe().map_err(CommandError::context("finding this program"))?;
     let shape = ClusterOptions { nodes: 1, segment_mib: 64, capacity_mib: 16_384, ..ClusterOptions::default() };
     let cluster = Cluster::new(&program, &directory, &shape).map_err(CommandError::context("configuring a node"))?;
+    cluster.create().map_err(CommandError::context("creating the cluster"))?;
     let mut config = cluster.config(NodeId(1)).clone();
     let cores = core_affinity::get_core_ids().unwrap_or_default();
     config.cpu.shared = false;

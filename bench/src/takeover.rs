@@ -136,7 +136,10 @@ fn cluster(nodes: u32, shards: u32) -> Result<Cluster, CommandError> {
     let directory =
         Cluster::fresh_directory(&within, "bench-takeover").map_err(CommandError::context(within.display()))?;
     let shape = ClusterOptions { nodes, shards, segment_mib: 16, chunks: 8, tune, ..ClusterOptions::default() };
-    Cluster::new("".as_ref(), &directory, &shape).map_err(CommandError::context("configuring the nodes"))
+    let cluster =
+        Cluster::new("".as_ref(), &directory, &shape).map_err(CommandError::context("configuring the nodes"))?;
+    cluster.create().map_err(CommandError::context("creating the cluster"))?;
+    Ok(cluster)
 }
 
 fn tune(config: &mut Config) {

@@ -61,6 +61,7 @@ impl TakeoverLoad {
     ) -> Result<TakeoverLoad, CommandError> {
         let plan = EnginePlan::following(shape.shards.end);
         plan.install(cluster)?;
+        cluster.create().map_err(CommandError::context("creating the cluster"))?;
         for id in cluster.ids().into_iter().filter(|id| *id != LEADER) {
             cluster.start(id).map_err(CommandError::context("starting a cluster"))?;
         }

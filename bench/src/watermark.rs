@@ -58,6 +58,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         ..ClusterOptions::default()
     };
     let cluster = Cluster::new(&program, &directory, &shape).map_err(CommandError::context("configuring the nodes"))?;
+    cluster.create().map_err(CommandError::context("creating the cluster"))?;
     pin(0);
     let mut nodes = EmbeddedNodes::start(&cluster, arguments.nodes)?;
     nodes.register(&interrupt)?;

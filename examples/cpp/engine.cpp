@@ -1,11 +1,14 @@
 // A transaction engine on three processes, which survives the kill of any one of them.
 //
+//   engine --create CONFIG
 //   engine [--connect] CONFIG TRANSACTIONS [BYTES]
 //
 // Each process runs a node and the engine. The leading engine runs transactions and submits their effects. Every engine
 // applies the safe transactions to its tables. It prints the tables when all transactions are in them, and ends with its
 // standard input. BYTES pads each record, which fills the log sooner. Set engine.streams = true and
-// engine.bundles = true in the configuration before the cluster's first start. The program also works without bundles.
+// engine.bundles = true in the configuration before you create the cluster. The program also works without bundles.
+//
+// Run it once with --create, for one of the three configurations. That founds a cluster with empty tables.
 //
 // With --connect the process runs only the engine, as a service does. It uses the node of `plimsoll node --config CONFIG`
 // through engine.socket, and ends with SIGTERM.
@@ -146,10 +149,14 @@ int main(int argc, char **argv) {
     const bool connects = argc > 1 && std::string_view(argv[1]) == "--connect";
     const std::vector<const char *> words(argv + (connects ? 2 : 1), argv + argc);
     if (words.size() != 2 && words.size() != 3) {
-        std::cerr << "usage: " << argv[0] << " [--connect] CONFIG TRANSACTIONS [BYTES]\n";
+        std::cerr << "usage: " << argv[0] << " --create CONFIG | [--connect] CONFIG TRANSACTIONS [BYTES]\n";
         return 2;
     }
     try {
+        if (std::string_view(words[0]) == "--create") {
+            plimsoll::Node::create(words[1], /*empty=*/true);
+            return 0;
+        }
         if (std::setvbuf(stdout, nullptr, _IOLBF, BUFSIZ) != 0) throw std::runtime_error("cannot buffer the output by lines");
         const auto run = connects ? run_beside_node : run_with_node;
         run(words[0], std::stoull(words[1]), words.size() == 3 ? std::stoull(words[2]) : 0);

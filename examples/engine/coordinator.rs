@@ -70,8 +70,9 @@ pub(crate) fn run(
         tune: if has_bundles { use_bundles } else { use_streams },
         ..ClusterOptions::default()
     };
-    // Only creates the configurations: the engine's processes embed the nodes.
+    // Starts no node: the engine's processes embed them.
     let cluster = Cluster::new(Path::new(""), &directory, &shape).map_err(EngineError::new)?;
+    cluster.create().map_err(EngineError::new)?;
     let stats = run_faults(settings, kills, &cluster, began)
         .map_err(|EngineError(what)| EngineError(format!("{what}{}", cluster.all_log_tails())))?;
     let findings = check::check_run(&stats.dumps, settings.accounts, cluster.directory())?;

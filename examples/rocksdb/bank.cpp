@@ -330,9 +330,14 @@ ReplicatedDb::Watcher digest_logger() {
 }  // namespace
 
 int main(int argc, char **argv) try {
+    if (argc == 3 && std::string_view(argv[1]) == "--create") {
+        plimsoll::Node::create(argv[2], /*empty=*/true);
+        return 0;
+    }
     const bool is_beside = argc == 10 && std::string(argv[9]) == "beside";
     if (argc != 7 && argc != 9 && !is_beside) {
-        std::cerr << "usage: bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES [CONFIG STREAMS [beside]]\n";
+        std::cerr << "usage: bank DATABASE ANSWERS START THREADS ACCOUNTS ROW_BYTES [CONFIG STREAMS [beside]]\n"
+                     "       bank --create CONFIG\n";
         return 2;
     }
     Settings settings;

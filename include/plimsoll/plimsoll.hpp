@@ -57,7 +57,16 @@ class Node {
         return node;
     }
 
-    /// Makes the data directory of a new cluster's node from the files of an existing database, and returns their id.
+    /// Founds a cluster on this node, once. A cluster for an engine needs `empty`, which lets the engines replace their
+    /// tables by empty tables. See plimsoll_node_create.
+    static void create(const char *config_path, bool empty = false) { check(plimsoll_node_create(config_path, empty)); }
+
+    /// Founds a cluster like `create`, with the configuration in this text.
+    static void create_from_text(const char *config, bool empty = false) {
+        check(plimsoll_node_create_text(config, empty));
+    }
+
+    /// Founds a cluster on this node with the files of an existing database, and returns their id.
     static uint64_t import_database(const char *config_path, const char *directory) {
         uint64_t id = 0;
         check(plimsoll_node_import(config_path, directory, &id));

@@ -39,6 +39,7 @@ fn further_attempt_keeps_all_entries_after_the_checkpoint() {
     let mut config = cluster.config(NODE).clone();
     config.log.reclaim = Reclaim::Oldest;
     relax_timeouts(&mut config);
+    Node::create_empty(&config, false).unwrap();
     let _node = Node::start(config).unwrap();
     let options = ClientOptions { deadline: PATIENCE, ..cluster.client_options() };
     let mut client = Client::connect(options.clone()).unwrap();

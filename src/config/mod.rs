@@ -71,10 +71,10 @@ pub struct Config {
     /// The links to peers, the preferred one first. Each peer is reached over the first link that works.
     #[serde(default = "tcp_alone", rename = "link")]
     pub links: Vec<LinkKind>,
-    /// Whether this node joins an existing cluster if its data directory is empty. Otherwise all members create one.
+    /// Has no effect: a node with an empty data directory always joins. Release 0.1.3 needs it for that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub join: bool,
-    /// All nodes, this one included. They vote when the cluster is created. Afterwards, `plimsoll members` changes the
+    /// All nodes, this one included. They are the first members of a new cluster. Later, `plimsoll members` changes the
     /// voters, and this list only says where each node is.
     #[serde(default, rename = "member")]
     pub members: Vec<Member>,

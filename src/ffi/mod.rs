@@ -61,8 +61,9 @@ pub use self::mako::{
     plimsoll_mako_site, plimsoll_mako_size, plimsoll_mako_submit,
 };
 pub use self::node::{
-    NodeHandle, plimsoll_node_close, plimsoll_node_import, plimsoll_node_open, plimsoll_node_open_text,
-    plimsoll_node_reload, plimsoll_node_reload_text, plimsoll_node_vector, plimsoll_node_watermark,
+    NodeHandle, plimsoll_node_close, plimsoll_node_create, plimsoll_node_create_text, plimsoll_node_import,
+    plimsoll_node_open, plimsoll_node_open_text, plimsoll_node_reload, plimsoll_node_reload_text, plimsoll_node_vector,
+    plimsoll_node_watermark,
 };
 pub use self::owned_stream::{
     OwnedStreamHandle, plimsoll_owned_close, plimsoll_owned_len_max, plimsoll_owned_publish, plimsoll_owned_reserve,

@@ -10,7 +10,7 @@ use super::call_error::CallError;
 use super::types::{Stamp, StreamStamp};
 use crate::config::{Config, ConfigError};
 use crate::engine::TakeoverOptions;
-use crate::node::{AttachPoint, ImportError, Level, Node, Reloader, log_answer, log_info};
+use crate::node::{AttachPoint, CreateError, ImportError, Level, Node, Reloader, StartError, log_answer, log_info};
 use crate::os::fork::ForkGeneration;
 use crate::watermark::table::WatermarkTable;
 
@@ -43,21 +43,25 @@ const _: () = {
 
 impl NodeHandle {
     pub(super) fn start(config: Config) -> Result<*mut NodeHandle, CallError> {
-        NodeHandle::start_with(config, |_| {})
+        NodeHandle::start_with(config, Node::start, |_| {})
     }
 
     /// Starts a node for Mako, whose leader must neither wait for its followers nor be replaced. The library decides
     /// that, because programs contain the drop-in of their own release.
     pub(super) fn start_for_mako(config: Config) -> Result<*mut NodeHandle, CallError> {
-        NodeHandle::start_with(config, |options| {
+        NodeHandle::start_with(config, Node::start_for_mako, |options| {
             options.spare_within = None;
             options.yield_after = None;
         })
     }
 
-    fn start_with(config: Config, tune: impl FnOnce(&mut TakeoverOptions)) -> Result<*mut NodeHandle, CallError> {
+    fn start_with(
+        config: Config,
+        start: fn(Config) -> Result<Node, StartError>,
+        tune: impl FnOnce(&mut TakeoverOptions),
+    ) -> Result<*mut NodeHandle, CallError> {
         let shards = config.first_reserved_shard().0;
-        let node = Node::start(config)?;
+        let node = start(config)?;
         let (attach_point, watermarks) = (node.attach_point(), node.watermarks());
         let mut takeover_options = node.takeover_options();
         tune(&mut takeover_options);
@@ -98,7 +102,8 @@ impl NodeHandle {
 }
 
 /// Starts a node in this process, with the configuration file at this path, as `plimsoll node` does. On PLIMSOLL_OK,
-/// `*node` is a new handle: free it with plimsoll_node_close. Blocks until the node is ready. If a lane fails later,
+/// `*node` is a new handle: free it with plimsoll_node_close. Blocks until the node is ready. A node with an empty data
+/// directory then waits for its cluster: see plimsoll_node_create. If a lane fails later,
 /// the whole node stops: its streams end, and plimsoll_node_close returns the reason. Any thread may call it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_node_open(config_path: *const c_char, node: *mut *mut NodeHandle) -> Status {
@@ -124,10 +129,42 @@ pub unsafe extern "C" fn plimsoll_node_open_text(config: *const c_char, node: *m
     })
 }
 
-/// Makes the data directory of the configuration file at this path from an existing database, as `plimsoll import`
-/// does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets a copy of them.
-/// Call it for every first member of a new cluster, before its first start. On PLIMSOLL_OK, `*id` identifies the files:
-/// nodes with different ids reject each other. PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
+/// Founds a cluster in the data directory of the configuration file at this path, as `plimsoll create` does. Call it
+/// once, for one voter, and only when a person asks for it: an empty directory may be a missing volume. With `empty`,
+/// each engine's first `load` replaces its tables by empty tables. A cluster with engine.streams needs that, or
+/// plimsoll_node_import instead; otherwise the call returns PLIMSOLL_CONFIG. PLIMSOLL_DATA_FOREIGN: the data directory
+/// already belongs to a cluster, and is unchanged. PLIMSOLL_DATA_DIR: the data directory or a device cannot be used.
+/// Any thread may call it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_node_create(config_path: *const c_char, empty: bool) -> Status {
+    // SAFETY: the caller passes a string or null.
+    ffi_call(|| create(Config::load(unsafe { path(config_path)? }), empty))
+}
+
+/// Founds a cluster like plimsoll_node_create, with the configuration in this text. Any thread may call it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_node_create_text(config: *const c_char, empty: bool) -> Status {
+    // SAFETY: the caller passes a string or null.
+    ffi_call(|| create(Config::from_toml(unsafe { text(config)? }), empty))
+}
+
+fn create(config: Result<Config, ConfigError>, empty: bool) -> Result<(), CallError> {
+    let config = config.map_err(|error| CallError::with_message(Status::Config, &error))?;
+    let create = if empty { Node::create_empty } else { Node::create };
+    create(&config, false).map_err(|error| {
+        let status = match error {
+            CreateError::Config(_) | CreateError::NotEmpty => Status::Config,
+            CreateError::HasCluster(_) => Status::DataForeign,
+            CreateError::Storage(_) => Status::DataDir,
+        };
+        CallError::with_message(status, &error)
+    })
+}
+
+/// Founds a cluster with an existing database in the data directory of the configuration file at this path, as
+/// `plimsoll import` does. `directory` holds files such as the engine's `save` writes; each engine's first `load` gets
+/// a copy of them. Call it for one voter only, before its first start. On PLIMSOLL_OK, `*id` is a digest of the files.
+/// PLIMSOLL_DATA_FOREIGN: the data directory already holds a log, and is
 /// unchanged. PLIMSOLL_CHECKPOINT: the files cannot be read, or cannot be a checkpoint. PLIMSOLL_DATA_DIR: the data
 /// directory or a device cannot be used. Blocks until the copy is durable. Any thread may call it.
 #[unsafe(no_mangle)]

@@ -8,6 +8,7 @@
 //! The verdict on the cluster rests on what its nodes observe of each other. A node that the caller cannot reach is a
 //! problem of its own, and no proof of an outage.
 
+mod founding;
 mod problem;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -65,6 +66,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     verdict.blame(Problem::EarlierRelease, evidence.below_level());
     assess_disks(evidence, &mut verdict);
     verdict.note(Problem::CharterLost, evidence.reports().any(|report| report.has(Symptom::CharterLost)));
+    verdict.blame(Problem::SecondFounding, evidence.select(|witness| witness.has(Symptom::SecondFounding)));
     match evidence.best_witness() {
         Some(leader) if leader.leads() => assess_leader(evidence, leader, &mut verdict),
         Some(follower) => {
@@ -73,6 +75,7 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
             verdict.blame(Problem::Rejected, follower.report.rejected);
             verdict.note(Problem::Changing, follower.has(Symptom::Changing));
         }
+        None if founding::explains_outage(evidence, &mut verdict) => return verdict,
         None => {
             assess_self_reports(evidence, &mut verdict);
             for report in evidence.reports() {
@@ -88,8 +91,15 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     }
     assess_engines(evidence, &mut verdict);
     assess_gateways(evidence, &mut verdict);
-    let causes =
-        [Problem::EarlierRelease, Problem::Rejected, Problem::OtherDirectory, Problem::NoMember, Problem::Recovering];
+    verdict.blame(Problem::AwaitsCluster, evidence.awaiting_cluster());
+    let causes = [
+        Problem::EarlierRelease,
+        Problem::AwaitsCluster,
+        Problem::Rejected,
+        Problem::OtherDirectory,
+        Problem::NoMember,
+        Problem::Recovering,
+    ];
     verdict.blame(Problem::Empty, evidence.empty().difference(verdict.blamed_for(causes)));
     assess_links(evidence, &mut verdict);
     verdict
@@ -211,14 +221,20 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
 /// Notes the witnesses whose own log says that they do not count. A leader's log would be more recent.
 fn assess_self_reports(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::Behind, evidence.behind_by_own_report());
-    verdict.blame(Problem::NoMember, evidence.select(|it| !it.report.members.contains(it.node)));
-    verdict.blame(Problem::OtherDirectory, evidence.select(|it| it.report.strangers.contains(it.node)));
+    let waiting = evidence.awaiting_cluster();
+    let outsiders = evidence.select(|it| !it.report.members.contains(it.node)).difference(waiting);
+    // A node without a log knows no members, but its peers know its former directory.
+    let replaced = outsiders.intersection(evidence.reports().flat_map(|report| report.strangers.iter()).collect());
+    let strangers = evidence.select(|it| it.report.strangers.contains(it.node));
+    verdict.blame(Problem::NoMember, outsiders.difference(replaced));
+    verdict.blame(Problem::OtherDirectory, strangers.union(replaced));
 }
 
 /// Notes missing links, preferred links and lifelines between members, unless a problem of either end explains that.
 fn assess_links(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     let explained = [
         Problem::Unreachable,
+        Problem::SecondFounding,
         Problem::EarlierRelease,
         Problem::Rejected,
         Problem::OtherDirectory,
@@ -284,6 +300,7 @@ fn assess_followers(
     let mut blamed = NodeSet::default();
     for (problem, nodes) in [
         (Problem::EarlierRelease, evidence.below_level()),
+        (Problem::SecondFounding, verdict.blamed_for([Problem::SecondFounding])),
         (Problem::Rejected, report.rejected),
         (Problem::OtherDirectory, report.strangers),
         (Problem::NoMember, evidence.select(|witness| !report.members.contains(witness.node))),
@@ -335,6 +352,10 @@ impl ShardEvidence<'_> {
     fn below_level(&self) -> NodeSet {
         let has_risen = self.reports().any(|report| ClusterLevel::from_number(report.level) == ClusterLevel::Own);
         self.select(|witness| has_risen && witness.report.level == 0)
+    }
+
+    fn awaiting_cluster(&self) -> NodeSet {
+        self.select(|witness| witness.has(Symptom::AwaitsCluster))
     }
 
     fn behind_by_own_report(&self) -> NodeSet {

@@ -1,20 +1,38 @@
 //! A node's knowledge of its cluster's founding.
 //!
-//! Nodes with empty directories cannot tell a first start from lost disks. If they elect a leader, a second history
-//! begins under the same name. Two rules prevent that, or reveal it:
-//! - A node without entries takes part in no founding once a peer has shown that the cluster exists.
-//! - Each founding has a random id. Nodes and clients reject a node with another one.
+//! A node with an empty directory cannot tell a first start from a lost disk, so it only joins. A command founds a
+//! cluster on one node. Each founding has a random id, and nodes and clients reject a node with another id.
 //!
-//! The id of a restored or imported cluster has two halves. The upper half comes from the backup, so that nodes from
-//! different backups reject each other before any election. The first leader draws the lower half, so that two restores
-//! of one backup differ. Until a node knows the lower half, it states a *provisional* id, in which that half is 0.
+//! The id has two halves. The command draws the upper half, and the founder states that *provisional* id. The founder
+//! draws the lower half once all first members are connected. An empty directory joins only a whole id, so it stays
+//! free while two founders reject each other.
+//!
+//! Two kinds of directories are founded by their first election instead:
+//! - All first members were formatted alike: by Mako's drop-in, or by a release up to 0.1.3. Such a node takes part in
+//!   no founding once a peer has shown that the cluster exists.
+//! - A release up to 0.1.3 has restored or imported each first member. The upper half of the id comes from the backup,
+//!   and the first leader draws the lower half.
+
+use alloc::collections::BTreeMap;
 
 use super::level::LevelStanding;
-use crate::types::{ClusterLevel, FoundingId, Index, NodeId, NodeSet};
+use crate::types::{ClusterLevel, FoundingId, Index, NodeId, NodeSet, StoreId};
 use crate::wire::founding::Origin;
-use crate::wire::hello::{HelloError, Versions};
+use crate::wire::hello::{Extensions, HelloError};
 
-/// The beginning of a restored or imported cluster. All its first nodes have the same.
+/// How far a node's files have come with its founding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum FoundingStage {
+    /// The directory is empty, and has saved no founding.
+    Waiting,
+    /// A command has founded a cluster on this node, which has not saved the whole id.
+    Inviting,
+    /// The node may exchange entries with the peers of its founding.
+    #[default]
+    Member,
+}
+
+/// The beginning of a cluster whose first nodes were all restored or imported. All of them have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RestoredStart {
     /// A digest of the cluster's name and the backup.
@@ -26,6 +44,7 @@ pub(crate) struct RestoredStart {
 /// The part of a [`FoundingState`] that a node saves in its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SavedFounding {
+    /// The id, which is provisional only on a founder.
     pub(crate) founding: Option<FoundingId>,
     /// The beginning of a restored node, until it knows its founding.
     pub(crate) restored: Option<RestoredStart>,
@@ -49,6 +68,9 @@ impl SavedFounding {
 #[derive(Clone, Debug, Default)]
 pub struct FoundingState {
     pub(crate) saved: SavedFounding,
+    pub(crate) stage: FoundingStage,
+    /// The founding that each peer has stated last, and the data directory from which it did.
+    stated: BTreeMap<NodeId, (StoreId, Option<FoundingId>)>,
     /// The configured peers. Other nodes show nothing.
     peers: NodeSet,
     /// Whether some shard has an entry on this node.
@@ -65,15 +87,63 @@ pub struct FoundingState {
 }
 
 impl FoundingState {
-    /// Creates the state of a starting process.
-    pub(crate) fn new(saved: SavedFounding, peers: NodeSet) -> FoundingState {
-        FoundingState { saved, peers, ..FoundingState::default() }
+    /// Creates the state of a starting process. `is_empty` says whether its directory has never joined a founding.
+    pub(crate) fn new(saved: SavedFounding, is_empty: bool, peers: NodeSet) -> FoundingState {
+        let stage = match saved.founding {
+            None if is_empty => FoundingStage::Waiting,
+            Some(founding) if founding.is_provisional() => FoundingStage::Inviting,
+            _ => FoundingStage::Member,
+        };
+        FoundingState { saved, stage, peers, ..FoundingState::default() }
     }
 
+    /// Returns the id in this node's memory, which may be provisional.
+    fn own(&self) -> Option<FoundingId> {
+        self.saved.founding.or(self.saved.restored.map(|start| start.source.provisional()))
+    }
+
+    /// Returns the node's statement for its peers. A new id is stated only after it was saved.
     pub(crate) fn origin(&self) -> Origin {
-        let SavedFounding { founding, restored, exists, .. } = self.saved;
-        let founding = founding.or(restored.map(|start| start.source.provisional()));
-        Origin { founding, exists, rival: self.rival.map(|(_, rival)| rival) }
+        let founding = match self.stage {
+            FoundingStage::Waiting => None,
+            FoundingStage::Inviting => self.own().map(FoundingId::provisional),
+            FoundingStage::Member => self.own(),
+        };
+        Origin { founding, exists: self.saved.exists, rival: self.rival.map(|(_, rival)| rival) }
+    }
+
+    /// Records that the node's files hold this state.
+    pub(crate) fn on_saved(&mut self, saved: SavedFounding) {
+        if saved.founding.is_some_and(|founding| !founding.is_provisional()) {
+            self.stage = FoundingStage::Member;
+        }
+    }
+
+    /// Draws the lower half of a founder's id, if each of the `others` has stated that it belongs to no founding. Call
+    /// it while these first members are connected.
+    pub(crate) fn complete(&mut self, others: NodeSet, random: FoundingId) {
+        let is_free = |peer| self.stated.get(&peer).is_some_and(|(_, founding)| founding.is_none());
+        if let Some(own) = self.saved.founding.filter(|own| own.is_provisional() && others.iter().all(is_free)) {
+            self.saved.founding = Some(own.completed_by(random));
+        }
+    }
+
+    /// Returns whether this node may process a connected peer's messages. A greeting alone cannot show that, because
+    /// an end without a founding may join any founding afterwards.
+    pub(crate) fn is_proven(&self, peer: NodeId) -> bool {
+        let (store, theirs) = self.stated.get(&peer).copied().unwrap_or_default();
+        self.stage == FoundingStage::Member
+            && self.own().is_none_or(|own| theirs.map_or(store.tag() == 0, |theirs| own.agrees_with(theirs)))
+    }
+
+    /// Handles the founding that a connected peer states in a note.
+    pub(crate) fn on_note(&mut self, peer: NodeId, theirs: Origin) {
+        let is_accepted = self.review(peer, theirs, Ok(())).is_ok();
+        let Some(founding) = theirs.founding else { return };
+        self.stated.entry(peer).or_default().1 = Some(founding);
+        if is_accepted {
+            self.adopt(founding);
+        }
     }
 
     /// Returns whether this node may help to elect a leader whose log is empty.
@@ -109,11 +179,13 @@ impl FoundingState {
         }
         self.greeted.insert(peer);
         self.saved.exists |= theirs.exists;
-        if let (Some(expected), Some(found)) = (self.origin().founding, theirs.founding)
-            && !expected.agrees_with(found)
-        {
-            self.rival = Some((peer, found));
-            return Err(HelloError::Founding { expected, found });
+        if let (Some(expected), Some(found)) = (self.own(), theirs.founding) {
+            // A founder knows its whole id before any peer does, so this founder is an older copy.
+            let is_outdated = self.saved.founding.is_some_and(FoundingId::is_provisional) && !found.is_provisional();
+            if is_outdated || !expected.agrees_with(found) {
+                self.note_rival(peer, found);
+                return Err(HelloError::Founding { expected, found });
+            }
         }
         match verdict {
             // A rejected dialer gets no welcome, so the rejection must show the cluster.
@@ -131,13 +203,28 @@ impl FoundingState {
             HelloError::Store { .. } => self.saved.exists = true,
             HelloError::RolledBack { .. } => self.is_older_copy = true,
             HelloError::Settings { expected, .. } => self.saved.exists |= expected.is_of_existing_cluster(),
-            HelloError::Founding { expected, .. } => self.rival = Some((peer, expected)),
+            HelloError::Founding { expected, .. } => self.note_rival(peer, expected),
             _ => {}
         }
     }
 
+    /// Records a peer of another founding. A founding that has taken no record is no rival of a cluster with a whole
+    /// id, so it keeps no client from that cluster.
+    fn note_rival(&mut self, peer: NodeId, theirs: FoundingId) {
+        if !theirs.is_provisional() || self.stage == FoundingStage::Inviting || self.saved.restored.is_some() {
+            self.rival = Some((peer, theirs));
+        }
+    }
+
     /// Records a new connection with a peer.
-    pub(crate) fn connected(&mut self, peer: NodeId, versions: Versions) {
+    pub(crate) fn connected(&mut self, peer: NodeId, store: StoreId, Extensions { versions, origin, .. }: Extensions) {
+        // Another lane may have heard a later statement already.
+        let known = self.stated.get(&peer).filter(|(known, _)| *known == store).and_then(|(_, founding)| *founding);
+        self.stated.insert(peer, (store, origin.founding.or(known)));
+        // The first members of a founding by this release have no engine of the last release, unless one attaches.
+        if self.stage == FoundingStage::Waiting && origin.founding.is_some_and(FoundingId::is_provisional) {
+            self.saved.level.has_earlier_engine = false;
+        }
         self.earlier_peers = self.earlier_peers.without(peer);
         if ClusterLevel::from_number(versions.wire_max.into()) == ClusterLevel::Last {
             self.earlier_peers.insert(peer);
@@ -149,7 +236,6 @@ impl FoundingState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::StoreId;
     use crate::wire::hello::Greeting;
     use crate::wire::settings::ClusterSettings;
 
@@ -158,7 +244,7 @@ mod tests {
     fn node(founding: u64) -> FoundingState {
         let saved =
             SavedFounding { founding: FoundingId::new(founding), exists: founding != 0, ..SavedFounding::default() };
-        FoundingState::new(saved, NodeSet::from_iter([PEER]))
+        FoundingState::new(saved, false, NodeSet::from_iter([PEER]))
     }
 
     fn over_the_wire(verdict: Result<(), HelloError>) -> HelloError {
@@ -191,7 +277,7 @@ mod tests {
         let (mut dialer, mut acceptor) = (node(5), node(6));
         dialer.rejected_by(PEER, over_the_wire(acceptor.review(PEER, dialer.origin(), Ok(()))));
         assert_eq!([dialer.origin().rival, acceptor.origin().rival], [6, 5].map(FoundingId::new));
-        acceptor.connected(PEER, Versions::OWN);
+        acceptor.connected(PEER, StoreId::joining(1), Extensions::CLIENT);
         assert_eq!(acceptor.origin().rival, None, "the peer has returned with an empty directory");
     }
 
@@ -212,6 +298,29 @@ mod tests {
         for (mut one, mut other, accepts) in cases {
             assert_eq!(one.review(PEER, other.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
             assert_eq!(other.review(PEER, one.origin(), Ok(())).is_ok(), accepts, "{one:?} {other:?}");
+        }
+    }
+
+    #[test]
+    fn joined_node_trusts_no_earlier_connection_of_another_founding() {
+        let other = NodeId(3);
+        let mut joiner = FoundingState::new(SavedFounding::default(), true, NodeSet::from_iter([PEER, other]));
+        joiner.connected(PEER, StoreId(2), Extensions { origin: node(0x7_0000_0000).origin(), ..Extensions::CLIENT });
+        joiner.connected(other, StoreId::joining(1), Extensions::CLIENT);
+        joiner.on_note(PEER, node(0x7_0000_0001).origin());
+        joiner.on_saved(joiner.saved);
+        assert_eq!([PEER, other].map(|peer| joiner.is_proven(peer)), [true, false]);
+        joiner.on_note(other, node(0x8_0000_0001).origin());
+        assert!(!joiner.is_proven(other));
+    }
+
+    #[test]
+    fn founder_without_records_is_no_rival_of_a_running_cluster() {
+        for running in [0x8_0000_0001, 0x7_0000_0001] {
+            let mut founder = node(0x7_0000_0000);
+            let mut member = node(running);
+            member.rejected_by(PEER, over_the_wire(founder.review(PEER, member.origin(), Ok(()))));
+            assert_eq!([founder.origin().rival, member.origin().rival], [running, 0].map(FoundingId::new));
         }
     }
 

@@ -9,7 +9,7 @@ use core::cell::RefCell;
 use core::fmt;
 
 pub use self::founding::FoundingState;
-pub(crate) use self::founding::{RestoredStart, SavedFounding};
+pub(crate) use self::founding::{FoundingStage, RestoredStart, SavedFounding};
 use crate::types::{ClusterId, ClusterLevel, Incarnation, LaneId, NodeId, StoreId};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, Hello, HelloError, NODE_WIRE_MIN, Versions, Welcome};
@@ -167,6 +167,12 @@ pub trait PeerRegistry: fmt::Debug {
     /// Returns this node's knowledge of its cluster's founding, for a greeting.
     fn origin(&self) -> Origin {
         Origin::UNKNOWN
+    }
+
+    /// Returns the statement for a client. A founder makes none until its first members have joined, because the client
+    /// would refuse the nodes of any other founding.
+    fn origin_for_clients(&self) -> Origin {
+        self.origin()
     }
 
     /// Returns the level of the cluster, as far as this node knows.

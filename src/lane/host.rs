@@ -43,6 +43,16 @@ pub trait LaneHost {
     /// Returns the level of the cluster that this node will know after a crash.
     fn durable_level(&self) -> ClusterLevel;
 
+    /// Returns whether a peer has recently greeted with another founding.
+    fn has_rival(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node has an empty data directory, and has not joined a founding.
+    fn awaits_cluster(&self) -> bool {
+        false
+    }
+
     /// Returns whether this node, whose lane has no entries, may help to elect a leader with an empty log.
     fn allows_founding(&mut self) -> bool;
 

@@ -47,7 +47,7 @@ impl<P: Platform> Lane<P> {
 
     /// As leader, the members of a shard, unless a change is in progress. For simulator and tests.
     pub fn settled_members(&self, shard: ShardId) -> Option<ShardMembers> {
-        self.shards[position_of(&self.shards, shard)?].members().ok().filter(|found| found.is_settled)
+        self.shards[position_of(&self.shards, shard)?].members(&self.context).ok().filter(|found| found.is_settled)
     }
 
     /// The members of a shard that are in force on this node. For simulator and tests.

@@ -30,7 +30,7 @@ impl<P: Platform> Lane<P> {
     /// Statistics of the lane's shards, ascending by id.
     pub fn shard_metrics(&self) -> impl Iterator<Item = ShardMetrics> + '_ {
         self.shards.iter().map(|shard| ShardMetrics {
-            status: shard.status(&self.context),
+            status: shard.public_status(&self.context),
             applied: shard.pending.applied(),
             first: self.context.log.first(shard.id),
             pinned_bytes: self.context.log.space().pinned_bytes(shard.id),
@@ -62,7 +62,7 @@ impl<P: Platform> Lane<P> {
     /// Returns the status of each shard, and what this node observes about its health. Allocates nothing.
     pub(crate) fn health_reports(&self) -> impl Iterator<Item = (ShardStatus, HealthReport)> + '_ {
         let cx = &self.context;
-        self.shards.iter().map(|shard| (shard.status(cx), shard.health_report(cx)))
+        self.shards.iter().map(|shard| (shard.public_status(cx), shard.health_report(cx)))
     }
 
     /// Returns the figures of the engine beside the node, if this is the lane of shard 0.

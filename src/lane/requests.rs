@@ -333,7 +333,7 @@ fn dispatch<P: Platform>(
             answer_change(shard.change_keeping_engine(cx, voters, learners), cx, client, number);
         }
         Request::Leadership { request, after, .. } => {
-            shard.watchers.watch(shard.status(cx), &mut cx.clients, client, request, after);
+            shard.watchers.watch(shard.public_status(cx), &mut cx.clients, client, request, after);
         }
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
         Request::SetMembers { request, voters, learners, .. } => {
@@ -373,17 +373,17 @@ fn as_numbered(submit: SubmitRequest<'_>) -> SubmitRequest<'_> {
 }
 
 fn report_status<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
-    cx.clients.reply(client, &Reply::Status { request, status: shard.status(cx) });
+    cx.clients.reply(client, &Reply::Status { request, status: shard.public_status(cx) });
 }
 
 /// Answers with the shard's status, and with the use of the log by all shards.
 fn report_lane_status<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
-    let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..shard.status(cx) };
+    let status = ShardStatus { log_used_permille: cx.streams_used_permille(None), ..shard.public_status(cx) };
     cx.clients.reply(client, &Reply::Status { request, status });
 }
 
 fn report_members<P: Platform>(shard: &Shard, cx: &mut Context<P>, client: ClientRef, request: u64) {
-    match shard.members() {
+    match shard.members(cx) {
         Ok(members) => cx.clients.reply(client, &Reply::Members { request, members }),
         Err(outcome) => cx.clients.answer(client, request, outcome),
     }

@@ -275,8 +275,7 @@ impl<P: Platform> Lane<P> {
         let Lane { shards, context: cx, link, health, idle, peers, turn_stats, .. } = self;
         tick(shards, cx, idle, link);
         if health.is_due(cx.now) {
-            peers.founding.advance(shards, cx, link);
-            peers.level.advance(shards, cx, link);
+            peers.advance(shards, cx, link);
         }
         health.run(shards, cx, !turn_stats.was_busy());
         if cx.are_engines_due() {

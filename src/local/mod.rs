@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 #[doc(no_inline)]
@@ -19,6 +20,7 @@ use rustix::process::{Pid, WaitId, WaitIdOptions};
 
 use crate::client::{Client, ClientOptions};
 use crate::config::{Config, DevicePaths, LinkKind, Member, MemberRole, RoleConfig, SecurityConfig};
+use crate::node::Node;
 use crate::node::tls::authority::Authority;
 use crate::raft::Role;
 use crate::security::Credentials;
@@ -96,6 +98,8 @@ pub struct Cluster {
     binary: PathBuf,
     directory: PathBuf,
     nodes: Vec<NodeProcess>,
+    /// Whether the next start of a node may still found the cluster.
+    may_create: AtomicBool,
     _ports: ports::PortRange,
 }
 
@@ -163,7 +167,13 @@ impl Cluster {
             let log_path = directory.join(format!("node-{id}.log"));
             nodes.push(NodeProcess { config, config_path, log_path, child: None, dying: None });
         }
-        Ok(Cluster { binary: binary.to_owned(), directory: directory.to_owned(), nodes, _ports: ports })
+        Ok(Cluster {
+            binary: binary.to_owned(),
+            directory: directory.to_owned(),
+            nodes,
+            may_create: AtomicBool::new(true),
+            _ports: ports,
+        })
     }
 
     /// Creates a new directory for a cluster, under `parent`.
@@ -171,7 +181,7 @@ impl Cluster {
         static COUNT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
         fs::create_dir_all(parent)?;
         loop {
-            let count = COUNT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+            let count = COUNT.fetch_add(1, Ordering::Relaxed);
             let path = parent.join(format!("plimsoll-{name}-{}-{count}", std::process::id()));
             match fs::create_dir(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
@@ -190,8 +200,38 @@ impl Cluster {
         binary.clone_into(&mut self.binary);
     }
 
-    /// Starts a node, without waiting for it. It ends with the calling thread. Panics if the node is running.
+    /// Founds the cluster on its first voter, with empty tables. Only the first call has an effect, unless a restore
+    /// or an import has preceded it. The cluster takes records once all nodes have started.
+    pub fn create(&self) -> io::Result<()> {
+        self.create_on(NodeId(1))
+    }
+
+    /// Like [`Cluster::create`], on this node if it is a voter.
+    fn create_on(&self, id: NodeId) -> io::Result<()> {
+        let mut configs = [self.config(id)].into_iter().chain(self.nodes.iter().map(|node| &node.config));
+        let has_data = configs.clone().any(|config| config.data_dir.join("identity.toml").exists());
+        if !self.may_create.swap(false, Ordering::Relaxed) || has_data {
+            return Ok(());
+        }
+        let founder = configs.find(|config| config.own_member().is_some_and(|own| own.role == MemberRole::Voter));
+        founder.map_or(Ok(()), |config| Node::create_empty(config, false).map_err(io::Error::other))
+    }
+
+    /// Leaves the founding of the cluster to the caller.
+    pub fn skip_create(&self) {
+        self.may_create.store(false, Ordering::Relaxed);
+    }
+
+    /// Starts a node in this process. The first node that starts [founds](Cluster::create) the cluster.
+    pub fn embed(&self, id: NodeId) -> io::Result<Node> {
+        self.create_on(id)?;
+        Node::start(self.config(id).clone()).map_err(io::Error::other)
+    }
+
+    /// Starts a node, without waiting for it. It ends with the calling thread. The first node that starts
+    /// [founds](Cluster::create) the cluster. Panics if the node is running.
     pub fn start(&mut self, id: NodeId) -> io::Result<()> {
+        self.create_on(id)?;
         let binary = self.binary.clone();
         let node = self.node_mut(id);
         assert!(node.child.is_none(), "node {id} is already running");

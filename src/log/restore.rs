@@ -1,4 +1,4 @@
-//! Fills the log of a node that has never run with the entries of a backup.
+//! Fills the log of a founder with the entries of a backup, and with its first members.
 
 use alloc::format;
 use alloc::string::{String, ToString as _};
@@ -10,7 +10,7 @@ use crate::log::Log;
 use crate::log::events::{LogEvent, NewEntry, NoRoom};
 use crate::log::format::members::BaseContent;
 use crate::log::format::record::{self, RecordKind};
-use crate::types::{EntryId, Epoch, Index, Members, ShardId, Timestamp, Vote};
+use crate::types::{EntryId, Epoch, Index, Members, ShardId, Term, Timestamp, Vote};
 
 /// The longest sleep while the disk works.
 const PARK: Duration = Duration::from_millis(100);
@@ -111,9 +111,9 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
     }
 
     fn finish_shard(&mut self, shard: ShardId) -> Result<(), RestoreFailure> {
-        // Every node of the new cluster has these entries.
+        // The founder is the only voter, so its entries are committed.
         self.log.set_committed(shard, self.log.last(shard).index);
-        if self.log.shard(shard).members().is_some() {
+        if self.log.shard(shard).members().is_some() || self.members.is_founding() {
             self.append_members(shard)?;
         }
         self.await_room(|log| log.writer().room_for_vote())?;
@@ -122,14 +122,14 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
         Ok(())
     }
 
-    /// Appends an entry that names the new cluster's members instead of the old ones. All nodes get the same entry.
+    /// Appends an entry that names the new cluster's members instead of the old ones.
     fn append_members(&mut self, shard: ShardId) -> Result<(), RestoreFailure> {
         self.await_room(|log| log.writer().room_for_members())?;
         let payload = bytemuck::bytes_of(&self.members);
         let last = self.log.last(shard);
         let entry = NewEntry {
             shard,
-            id: EntryId { index: last.index.next(), ..last },
+            id: EntryId { index: last.index.next(), term: last.term.max(Term(1)) },
             kind: RecordKind::Members,
             flags: 0,
             timestamp: Timestamp(0),

@@ -10,7 +10,7 @@ use crossbeam_utils::atomic::AtomicCell;
 use super::event::LaneEvent;
 use super::lifelines::MissingLifelines;
 use super::store::identity::SharedPeerRecords;
-use crate::identity::FoundingState;
+use crate::identity::{FoundingStage, FoundingState};
 use crate::io::LinkFallback;
 use crate::lane::LaneHost;
 use crate::log::DoubtfulStarts;
@@ -67,6 +67,14 @@ impl LaneHost for NodeHost {
 
     fn durable_level(&self) -> ClusterLevel {
         self.peers.founding.durable_level().cluster
+    }
+
+    fn has_rival(&self) -> bool {
+        self.peers.founding.rival().is_some()
+    }
+
+    fn awaits_cluster(&self) -> bool {
+        self.peers.founding.stage() == FoundingStage::Waiting
     }
 
     fn allows_founding(&mut self) -> bool {

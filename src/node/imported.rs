@@ -1,4 +1,4 @@
-//! The results of an import of a database.
+//! The results of `Node::import` and `Node::create`.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use crate::config::ConfigError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ImportedDatabase {
-    /// The beginning of a SHA-256 of the files' names and contents. It must be equal on all nodes.
+    /// The beginning of a SHA-256 of the files' names and contents.
     pub id: u64,
     /// The number of files.
     pub files: usize,
@@ -32,6 +32,31 @@ pub enum ImportError {
          it into an empty data_dir"
     )]
     HasLog(PathBuf),
+    /// The data directory or a device for the log cannot be used or written.
+    #[error("{0}")]
+    Storage(String),
+}
+
+/// The reason why [`Node::create`](crate::Node::create) has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CreateError {
+    /// The configuration is invalid, or its node is no voter.
+    #[error(transparent)]
+    Config(ConfigError),
+    /// The cluster is for an engine, and the caller has not allowed empty tables.
+    #[error(
+        "this cluster is for an engine, whose first `load` would replace its tables by empty tables; nothing was \
+         changed. To keep an existing database, run `plimsoll import` instead. To begin with empty tables, run \
+         `plimsoll create --empty`"
+    )]
+    NotEmpty,
+    /// This data directory has founded or joined a cluster. Nothing was changed.
+    #[error(
+        "data directory {0} already belongs to a cluster; nothing was changed. Start the node, or give a new cluster \
+         an empty data_dir"
+    )]
+    HasCluster(PathBuf),
     /// The data directory or a device for the log cannot be used or written.
     #[error("{0}")]
     Storage(String),

@@ -30,7 +30,7 @@ use super::store::{closing, doubts};
 use super::tls::credentials::SharedSecurity;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
-use crate::identity::{Identity, PeerRegistry};
+use crate::identity::{FoundingStage, Identity, PeerRegistry};
 use crate::io::pool::BufferPool;
 use crate::io::{PeerTransport, SegmentSource as _};
 use crate::lane::{self, Lane, Platform, StopReason};
@@ -141,6 +141,10 @@ impl PeerRegistry for LanePeerRegistry {
         self.records.founding.origin()
     }
 
+    fn origin_for_clients(&self) -> Origin {
+        if self.records.founding.stage() == FoundingStage::Inviting { Origin::UNKNOWN } else { self.origin() }
+    }
+
     fn level(&self) -> ClusterLevel {
         self.records.founding.level().cluster
     }
@@ -169,7 +173,7 @@ impl PeerRegistry for LanePeerRegistry {
             // Fails if the node is gone.
             let _ = self.event_sender.send(LaneEvent::PeersChanged);
         }
-        self.records.founding.update(&self.event_sender, |state| state.connected(peer, extensions.versions));
+        self.records.founding.update(&self.event_sender, |state| state.connected(peer, store, extensions));
         self.met.set(self.met.get().union(NodeSet::from_iter([peer])));
         self.announced.set(0);
         self.lifelines.connected(peer, &extensions);

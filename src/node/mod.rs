@@ -69,7 +69,7 @@ use std::thread::JoinHandle;
 use self::attach_server::AttachListener;
 use self::checkpoints::CheckpointThreads;
 pub use self::error::{NodeError, StartError};
-pub use self::imported::{ImportError, ImportedDatabase};
+pub use self::imported::{CreateError, ImportError, ImportedDatabase};
 use self::listen::{listen_for_admin, listen_on_all_lanes, retry_while_in_use};
 use self::memory::MemoryBudget;
 use self::observe::collect;
@@ -79,6 +79,7 @@ pub use self::roster::MemberLoader;
 use self::roster::Roster;
 pub use self::stopper::Stopper;
 use self::store::devices::ClaimedDevices;
+use self::store::empty::EmptyDirectory;
 use self::store::identity::DataDir;
 pub use self::store::verify;
 use self::supervisor::Supervisor;
@@ -116,27 +117,38 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a node. Returns when all its lanes are ready.
+    /// Starts a node. Returns when all its lanes are ready. A node with an empty data directory waits for its cluster,
+    /// which [`Node::create`] founds.
     pub fn start(config: Config) -> Result<Node, StartError> {
-        Node::start_on(config, false)
+        Node::start_on(config, false, EmptyDirectory::Joins)
     }
 
     /// Like [`Node::start`], but formats block devices for the log that hold something else. Their contents are lost.
     /// Never formats a device if this node has already created its logs, there or elsewhere.
     pub fn format_and_start(config: Config) -> Result<Node, StartError> {
-        Node::start_on(config, true)
+        Node::start_on(config, true, EmptyDirectory::Joins)
     }
 
-    fn start_on(config: Config, may_format: bool) -> Result<Node, StartError> {
+    /// Starts a node of Mako's drop-in, whose runs are founded by a majority of empty directories.
+    pub(crate) fn start_for_mako(config: Config) -> Result<Node, StartError> {
+        Node::start_on(config, false, EmptyDirectory::FoundsByMajority)
+    }
+
+    fn start_on(config: Config, may_format: bool, if_empty: EmptyDirectory) -> Result<Node, StartError> {
         config.check().map_err(StartError::Config)?;
         let cores = CoreReservation::new(&config.cpu.cores);
         // Every thread that the start creates inherits this.
         let _off_lane_cores = OffLaneCores::new();
         start_log_writer(|| {});
-        Node::start_threads(Arc::new(config), may_format, cores)
+        Node::start_threads(Arc::new(config), may_format, if_empty, cores)
     }
 
-    fn start_threads(config: Arc<Config>, may_format: bool, cores: CoreReservation) -> Result<Node, StartError> {
+    fn start_threads(
+        config: Arc<Config>,
+        may_format: bool,
+        if_empty: EmptyDirectory,
+        cores: CoreReservation,
+    ) -> Result<Node, StartError> {
         for warning in &config.warnings {
             log(Level::Warning, format_args!("configuration: {warning}"));
         }
@@ -150,8 +162,9 @@ impl Node {
         let admin = listen_for_admin(&config, None)?;
         let kafka_listener = kafka::listen(&config, None)?;
         let claims = ClaimedDevices::claim(&config, may_format)?;
-        let data_dir = DataDir::open(&config)?;
+        let data_dir = DataDir::open(&config, if_empty)?;
         let founding = data_dir.peers.founding.clone();
+        founding.log_wait(&config);
         descriptors::report_low_limit(&config);
         descriptors::grow_table(&config);
         let devices = claims.open(&config, data_dir.store)?;

@@ -13,10 +13,10 @@ use crate::os::fork::INHERITED;
 use crate::security::SecurityError;
 use crate::types::{NodeId, NodeSet, ShardId};
 
-/// Keys that a reload applies, or that count only at the first start.
+/// Keys that a reload applies, or that have no effect.
 const LOADED_KEYS: [&str; 9] = [
-    "join",
     "member",
+    "join",
     "dpdk.peer",
     "kafka.users",
     "security.ca",

@@ -138,7 +138,7 @@ impl Supervisor {
         self.stopper.attach_queues = Arc::new(queues.into_iter().map(|(_, queue)| queue).collect());
         outcome?;
         // An engine of the last release is noted before an operator can look for that note.
-        self.complete_level();
+        self.complete_save();
         self.data_dir.mark_complete()
     }
 
@@ -189,7 +189,7 @@ impl Supervisor {
                         self.data_dir.original.renew();
                         raise_after = (2 * raise_after).min(RAISE_AFTER_MAX);
                         raise_at = Instant::now() + raise_after;
-                        self.complete_level();
+                        self.complete_save();
                     }
                     continue;
                 }
@@ -229,9 +229,9 @@ impl Supervisor {
         }
     }
 
-    /// Saves the level and the holds if the files lack a change, such as after a failed save.
-    fn complete_level(&self) {
-        if self.data_dir.peers.founding.has_unsaved_level() {
+    /// Saves the founding, the level and the holds if the files lack a change, such as after a failed save.
+    fn complete_save(&self) {
+        if self.data_dir.peers.founding.has_unsaved_change() {
             self.write_peers();
         }
     }

@@ -49,6 +49,7 @@ impl SingleNode {
         config.memory.buffer_mib = 16;
         config.cpu.shared = true;
         config.engine.socket = Some(directory.path().join("socket"));
+        Node::create_empty(&config, false).unwrap();
         let node = Node::start(config.clone()).unwrap();
         SingleNode { node: Some(node), config, directory }
     }
@@ -76,7 +77,7 @@ impl SingleNode {
         drop(next);
         let rejected = Attachment::embedded(&attach_point, options).unwrap_err();
         assert!(matches!(rejected, AttachError::Rejected(AttachRejection::Stopping)), "{rejected}");
-        DataDir::open(&self.config).expect("a dropped node has unlocked its directory");
+        DataDir::open(&self.config, EmptyDirectory::Joins).expect("a dropped node has unlocked its directory");
         why
     }
 }

@@ -61,6 +61,10 @@ impl Raft {
                 Decision::Known
             });
         }
+        if self.members.is_founding() && replacing.intersection(voters).is_empty() {
+            // Only the founder has the data, and its mark must stay.
+            return Err(ChangeError::Invalid);
+        }
         let Some(members) = self.begin_change(voters, learners, store_of)? else { return Ok(Decision::Known) };
         let learners = learners.union(replacing.intersection(voters));
         // A return to the present voters must always be possible.
@@ -129,6 +133,9 @@ impl Raft {
 
     /// As leader, returns the members to append next. `None` if the change is complete, or waits for something.
     pub(crate) fn next_safe_members(&mut self, now: Time, store_of: impl Fn(NodeId) -> Option<u32>) -> Option<Members> {
+        if self.members.is_founding() {
+            return self.next_founding_step(now, store_of);
+        }
         let next = self.next_replacement(now, &store_of).or_else(|| self.next_members(now, &store_of))?;
         let begins_joint_step = self.members.outgoing.is_empty() && !next.outgoing.is_empty();
         let confirmed = next.voters.iter().filter(|node| self.has_confirmed_members(now, *node, &store_of));
@@ -152,7 +159,12 @@ impl Raft {
     }
 
     /// Returns whether the node is alive, and has written the members in force to the directory that they name.
-    fn has_confirmed_members(&self, now: Time, node: NodeId, store_of: impl Fn(NodeId) -> Option<u32>) -> bool {
+    pub(super) fn has_confirmed_members(
+        &self,
+        now: Time,
+        node: NodeId,
+        store_of: impl Fn(NodeId) -> Option<u32>,
+    ) -> bool {
         let follower = self.responding_follower(now, node);
         let has_entry = follower.is_some_and(|follower| follower.matched() >= self.members_index);
         node == self.id || has_entry && store_of(node) == Some(self.members.stores.of(node))

@@ -33,6 +33,7 @@ mod election;
 mod flow;
 mod follower;
 mod followers;
+mod founding;
 mod local_log;
 mod membership;
 mod progress;

@@ -71,7 +71,7 @@ impl Raft {
             effects.reads_rejected.push(read);
             return;
         };
-        if leader.reads.is_full() {
+        if leader.reads.is_full() || self.members.is_founding() {
             effects.reads_rejected.push(read);
         } else if self.members.is_only_elector(self.id) && self.commit >= leader.noop_index {
             effects.reads_ready.push((read, self.commit));

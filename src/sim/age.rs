@@ -82,15 +82,21 @@ impl ClusterAge {
     }
 }
 
+impl Plan {
+    /// Returns the shards with which the run begins.
+    pub(super) fn first_shards(&self) -> BTreeMap<ShardId, ShardCopy<Vec<Vec<u8>>>> {
+        let copy =
+            |shard| ShardCopy { before: self.age.last, state: self.age.base_state(self, shard), pieces: Vec::new() };
+        (0..self.shards).map(ShardId).map(|shard| (shard, copy(shard))).collect()
+    }
+}
+
 impl Simulator {
-    /// Gives each node of an old cluster a log that has dropped all its entries.
+    /// Gives each node of an old cluster a log that has dropped all its entries. A founder passes that log on instead.
     pub(super) fn age_disks(&mut self) {
         let plan = self.plan.clone();
-        let copy =
-            |shard| ShardCopy { before: plan.age.last, state: plan.age.base_state(&plan, shard), pieces: Vec::new() };
-        let backup: BTreeMap<_, _> = (0..plan.shards).map(ShardId).map(|shard| (shard, copy(shard))).collect();
-        for node in (0..plan.nodes).filter(|_| plan.age.is_old()) {
-            self.restore(node, &backup).expect("an empty log has room for the bases");
+        for node in (0..plan.nodes).filter(|_| plan.age.is_old() && plan.founder().is_none()) {
+            self.restore(node, &plan.first_shards(), false).expect("an empty log has room for the bases");
             let state = &mut self.env.borrow_mut().nodes[node];
             state.disk.move_log(plan.age.segment, plan.age.sequence);
             state.founding.borrow_mut().adopt(FoundingId::new(plan.seed | 1).expect("it is odd"));

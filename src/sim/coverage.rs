@@ -7,13 +7,14 @@ use crate::lane::SurveyBranch;
 /// A feature of a run: its name, and whether a plan has it.
 type RunFeature = (&'static str, fn(&Plan) -> bool);
 
-const FEATURES: [RunFeature; 19] = [
+const FEATURES: [RunFeature; 20] = [
     ("an engine's threads", |plan| plan.engine && !plan.has_takeover()),
     ("a takeover with streams", |plan| plan.has_takeover() && !plan.has_bundles()),
     ("bundles", Plan::has_bundles),
     ("stores", |plan| plan.stores.is_some()),
     ("writers", |plan| plan.writers.is_some()),
     ("a restore", Plan::ends_with_restore),
+    ("a founder", |plan| plan.founder().is_some()),
     ("changes of members", |plan| plan.changes_members),
     ("learners", |plan| plan.voters < plan.nodes),
     ("one voter", |plan| plan.voters == 1),
@@ -32,7 +33,7 @@ const FEATURES: [RunFeature; 19] = [
 const ENGINES: &[&str] = &["an engine's threads", "a takeover with streams", "bundles"];
 
 /// No run has a feature of the first list together with a feature of the second list.
-const EXCLUSIONS: [(&[&str], &[&str], &str); 6] = [
+const EXCLUSIONS: [(&[&str], &[&str], &str); 7] = [
     (ENGINES, ENGINES, "a cluster has one engine"),
     (ENGINES, &["stores", "writers"], "all shards of a cluster with an engine are its streams"),
     (ENGINES, &["a restore"], "a simulated backup has no checkpoint"),
@@ -42,6 +43,7 @@ const EXCLUSIONS: [(&[&str], &[&str], &str); 6] = [
         "one voter has no minority",
     ),
     (&["a restore"], &["a misconfigured node"], "a restore gives all nodes the same members"),
+    (&["a founder"], &["a misconfigured node"], "a founding waits for every node"),
     (&["stores"], &["small segments"], "the parts of a state need large segments"),
 ];
 

@@ -122,6 +122,8 @@ pub(super) struct NodeState {
     pub(super) founding: Rc<RefCell<FoundingState>>,
     /// Whether the node has formatted an empty disk without joining.
     pub(super) is_formatted_again: bool,
+    /// Whether a second command has founded a cluster on this node. The oracle ignores that cluster.
+    pub(super) is_second_founder: bool,
     /// Whether the node has ever been the only voter of a shard.
     pub(super) was_only_voter: bool,
     /// An older copy of the data directory, with its number.
@@ -297,6 +299,7 @@ impl NodeState {
             registry: Rc::default(),
             founding: Rc::default(),
             is_formatted_again: false,
+            is_second_founder: false,
             replacements: 0,
             was_only_voter: false,
             backup: None,

@@ -11,8 +11,10 @@ use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::identity::FoundingState;
 use crate::identity::{PeerRecords, PeerRegistry};
+use crate::lane::Lane;
+use crate::raft::Role;
 use crate::types::random::Random;
-use crate::types::{ClusterLevel, FoundingId, Incarnation, NodeId, StoreId};
+use crate::types::{ClusterLevel, FoundingId, Incarnation, Members, NodeId, ShardId, StoreId};
 use crate::wire::founding::Origin;
 use crate::wire::hello::{Extensions, HelloError};
 
@@ -52,7 +54,7 @@ impl PeerRegistry for SimRegistry {
 
     fn connected(&self, peer: NodeId, store: StoreId, extensions: Extensions) {
         self.records.connected(peer, store, extensions);
-        self.founding.borrow_mut().connected(peer, extensions.versions);
+        self.founding.borrow_mut().connected(peer, store, extensions);
     }
 
     fn pin(&self, peer: NodeId) {
@@ -81,7 +83,11 @@ impl Environment {
             state.peer_registry().rejected_by(node_id(here), error);
             return false;
         }
-        registry.connected(id, store, Extensions { incarnation, shape: self.plan.shards, ..Extensions::CLIENT });
+        registry.connected(
+            id,
+            store,
+            Extensions { incarnation, origin, shape: self.plan.shards, ..Extensions::CLIENT },
+        );
         if state.backup_number.is_some() {
             self.oracle.fail(format!("node {} accepts an older copy of the directory of node {id}", here + 1));
         }
@@ -91,9 +97,17 @@ impl Environment {
     /// Lets a starting process forget all that its node has not saved about the founding.
     pub(super) fn load_founding(&mut self, node: usize) {
         let peers = self.plan.members_of(node).filter(|peer| *peer != node).map(node_id).collect();
-        let founding = &self.nodes[node].founding;
-        founding.replace_with(|before| FoundingState::new(before.saved, peers));
+        let NodeState { founding, replacements, .. } = &self.nodes[node];
+        let is_empty = *replacements > 0 && founding.borrow().saved.restored.is_none();
+        founding.replace_with(|before| FoundingState::new(before.saved, is_empty, peers));
         founding.borrow_mut().saved.level.is_held = self.plan.holding_node() == Some(node);
+    }
+
+    /// Checks the members under which a record has committed.
+    pub(super) fn check_founded(&mut self, shard: ShardId, members: Option<&Members>) {
+        if members.is_some_and(Members::is_founding) {
+            self.oracle.fail(format!("shard {shard}: a record commits before the first members have joined"));
+        }
     }
 
     /// Replaces the disk of a stopped node by an empty one.
@@ -128,7 +142,11 @@ impl Simulator {
             return;
         }
         let node = random.below(self.plan.nodes as u64) as usize;
-        if random.chance(300_000) {
+        let is_tempted = random.chance(300_000);
+        let has_joiners = self.env.borrow().nodes.iter().any(|node| node.replacements > 0);
+        if is_tempted && has_joiners {
+            self.unmount_all_but(node);
+        } else if is_tempted {
             self.tempt_to_found(node);
         } else if self.plan.disk.corrupted_max > 0 && self.plan.net.datagrams.is_none() {
             self.roll_back_quietly(node);
@@ -156,8 +174,32 @@ impl Simulator {
         sound.map(|node| node.founding.borrow().saved.founding).collect()
     }
 
-    /// Starts all other nodes with empty disks and without `join`, after each has met the survivor. The oracle finds a
-    /// second leader of a term, or a second entry at an index.
+    /// Starts all other nodes with empty directories. They elect nobody, with or without the survivor.
+    fn unmount_all_but(&mut self, survivor: usize) {
+        self.env.borrow_mut().record_event(0, TraceEvent::Phase { name: "all nodes but one lack their volumes" });
+        for node in 0..self.plan.nodes {
+            self.hold_down(node);
+            if node != survivor {
+                self.env.borrow_mut().give_empty_directory(node);
+            }
+        }
+        self.env.borrow_mut().empty_network();
+        let others = (0..self.plan.nodes).filter(|node| *node != survivor);
+        let is_alone = self.plan.voters == 1 && survivor == 0;
+        for starting in [others.collect(), Vec::from_iter((!is_alone).then_some(survivor))] {
+            for node in starting {
+                self.release(node);
+            }
+            let until_ns = self.env.borrow().now_ns + TEMPTATION_TIMEOUTS * self.plan.election_ns;
+            let leads = |lane: &Lane<_>| lane.status(ShardId(0)).is_some_and(|status| status.role == Role::Leader);
+            if self.run_until(until_ns, |simulator| simulator.lanes.iter().flatten().any(leads)) {
+                return self.env.borrow_mut().oracle.fail("nodes with empty directories elect a leader".to_owned());
+            }
+        }
+    }
+
+    /// Formats the disks of all other nodes as first members, as Mako's drop-in does, and starts them after each has
+    /// met the survivor. The oracle finds a second leader of a term, or a second entry at an index.
     fn tempt_to_found(&mut self, survivor: usize) {
         let others: Vec<usize> = (0..self.plan.nodes).filter(|node| *node != survivor).collect();
         let known = self.env.borrow().nodes[survivor].registry.borrow().clone();
@@ -190,12 +232,12 @@ impl Simulator {
     }
 
     /// Stops a node, so that no start that was scheduled earlier has an effect.
-    fn hold_down(&mut self, node: usize) {
+    pub(super) fn hold_down(&mut self, node: usize) {
         self.stop(node, "stopped by the operator", false);
         self.env.borrow_mut().nodes[node].unrecoverable = true;
     }
 
-    fn release(&mut self, node: usize) {
+    pub(super) fn release(&mut self, node: usize) {
         self.env.borrow_mut().nodes[node].unrecoverable = false;
         self.start(node);
     }

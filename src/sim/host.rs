@@ -43,7 +43,11 @@ impl LaneHost for SimHost {
     }
 
     fn change_founding(&mut self, change: &mut dyn FnMut(&mut FoundingState)) {
-        change(&mut self.env.borrow().nodes[self.node].founding.borrow_mut());
+        let env = self.env.borrow();
+        let state = &mut *env.nodes[self.node].founding.borrow_mut();
+        // The last change has been saved by now.
+        state.on_saved(state.saved);
+        change(state);
     }
 
     fn durable_level(&self) -> ClusterLevel {

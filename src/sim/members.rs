@@ -143,9 +143,7 @@ impl Simulator {
         }
         self.crash(node, false);
         let env = &mut *self.env.borrow_mut();
-        env.empty_disk(node);
-        env.nodes[node].backup = None;
-        env.nodes[node].replacements += 1;
+        env.give_empty_directory(node);
         env.oracle.counts.replacements += 1;
     }
 

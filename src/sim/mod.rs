@@ -50,6 +50,7 @@ mod environment;
 mod failover;
 mod faults;
 mod founding;
+mod founding_drill;
 mod growth_drill;
 mod heartbeats;
 mod history;

@@ -186,6 +186,9 @@ impl Environment {
     /// Checks and traces a frame that is sent. It can still be lost.
     pub(super) fn record_frame(&mut self, from: usize, to: usize, bytes: &[u8]) {
         self.hash_frame(from, to, bytes);
+        if self.nodes[from].is_second_founder {
+            return;
+        }
         if wire::heartbeat::is_heartbeat(bytes) {
             return self.record_heartbeat(from, to, bytes);
         }

@@ -33,6 +33,7 @@ impl Simulator {
     }
 
     fn run_and_check(&mut self) {
+        self.drill_founding();
         self.drill_journals();
         self.drill_failover();
         self.drill_link();

@@ -103,30 +103,46 @@ impl Simulator {
         Ok(backup)
     }
 
-    /// Gives each node a new disk with the backup. After a failure, all nodes have their old disks.
+    /// Gives each node a new disk, and restores the backup on the first node. Some runs restore it on every node, as
+    /// releases up to 0.1.3 did. After a failure, all nodes have their old disks.
     fn restore_all(&mut self, backup: &SimBackup) -> Result<(), RestoreFailure> {
         let mut old_disks = Vec::new();
         for node in &mut self.env.borrow_mut().nodes {
             old_disks.push(std::mem::replace(&mut node.disk, DiskState::new(&self.plan)));
         }
-        let restored = (0..self.plan.nodes).try_fold(Index::ZERO, |_, node| self.restore(node, backup));
+        let has_founder = self.plan.founder().is_some()
+            || self.plan.nodes > 1 && Random::new(self.plan.seed ^ 0x6f6e_6365).chance(500_000);
+        let restored_nodes = if has_founder { 1 } else { self.plan.nodes };
+        let restored = (0..restored_nodes).try_fold(Index::ZERO, |_, node| self.restore(node, backup, has_founder));
         let env = &mut *self.env.borrow_mut();
         for (node, old_disk) in old_disks.into_iter().enumerate() {
-            if let Ok(last) = restored {
+            let Ok(last) = restored else {
+                env.nodes[node].disk = old_disk;
+                continue;
+            };
+            env.oracle.reset_node(node);
+            if node >= restored_nodes {
+                env.give_empty_directory(node);
+            } else if has_founder {
+                env.nodes[node].founding.take();
+                env.draw_founding(node);
+            } else {
                 let source = FoundingId::new(self.plan.seed | 1).expect("it is odd");
                 let saved = &mut env.nodes[node].founding.borrow_mut().saved;
                 saved.founding = None;
                 saved.restored = Some(RestoredStart { source, entry: last.next() });
-                env.oracle.reset_node(node);
-            } else {
-                env.nodes[node].disk = old_disk;
             }
         }
         restored.map(drop)
     }
 
     /// Fills the empty disk of a node. Returns the last entry of its first shard.
-    pub(super) fn restore(&mut self, node: usize, backup: &SimBackup) -> Result<Index, RestoreFailure> {
+    pub(super) fn restore(
+        &mut self,
+        node: usize,
+        backup: &SimBackup,
+        is_founder: bool,
+    ) -> Result<Index, RestoreFailure> {
         let options = self.log_options(node);
         let shards = options.shards.clone();
         self.env.borrow_mut().nodes[node].disk.set_opening(true);
@@ -138,6 +154,7 @@ impl Simulator {
         for (member, state) in self.env.borrow().nodes.iter().enumerate() {
             members.stores.set(node_id(member), state.store(member).tag());
         }
+        let members = if is_founder { members.founded_by(node_id(node)) } else { members };
         RestoredLog { log, parker, members }
             .fill(&shards, |shard| {
                 let ShardCopy { before, state, pieces } = &backup[&shard];

@@ -99,7 +99,7 @@ impl Simulator {
         for node in (0..plan.nodes).filter(|_| plan.needs_checkpoints()) {
             env.schedule(plan.election_ns, SimEvent::Checkpoint { node });
         }
-        if !plan.has_growth_drill() {
+        if !plan.has_growth_drill() && plan.founder().is_none() {
             env.schedule_damage_and_changes();
         }
         let pools = POOLS.with_borrow_mut(|pools| {
@@ -239,8 +239,8 @@ impl Simulator {
     }
 
     fn observe(&mut self, node: usize) {
-        let Some(lane) = &self.lanes[node] else { return };
         let env = &mut *self.env.borrow_mut();
+        let Some(lane) = self.lanes[node].as_ref().filter(|_| !env.nodes[node].is_second_founder) else { return };
         for shard in self.plan.lane_shards().filter(|shard| !lane.is_suspended(*shard)) {
             if env.oracle.is_suspended(node, shard) {
                 check_started(env, node, lane, shard);
@@ -271,6 +271,9 @@ impl Simulator {
                 };
                 let content = lane.peek(shard, index).map(|header| EntryContent::of(&header));
                 env.oracle.on_committed(node, shard, EntryId { term, index }, content);
+                if index > members && content.is_some_and(|it| it.kind == RecordKind::Data as u8) {
+                    env.check_founded(shard, lane.members(shard));
+                }
             }
         }
         env.oracle.branches |= lane.survey_branches();
@@ -450,7 +453,8 @@ impl Simulator {
         let plan = &self.plan;
         let env = &mut *self.env.borrow_mut();
         env.check_states_after_start(node, &lane);
-        for shard in plan.lane_shards() {
+        let is_checked = !env.nodes[node].is_second_founder;
+        for shard in plan.lane_shards().filter(|_| is_checked) {
             if lane.is_suspended(shard) {
                 let is_lost = |id| env.nodes[node].disk.is_whole((shard, Some(id)), u64::MAX) == Some(false);
                 env.oracle.on_suspended(node, shard, lane.log(), is_lost);

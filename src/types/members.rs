@@ -174,6 +174,25 @@ impl Members {
         self.learners.intersection(self.target).intersection(self.voters)
     }
 
+    /// Returns the members with which a shard begins on the node that founds its cluster. That node votes alone until
+    /// the other members have joined.
+    pub(crate) fn founded_by(self, founder: NodeId) -> Members {
+        let voters = NodeSet::from_iter([founder]);
+        assert!(self.target.contains(founder), "a founder is one of the first voters");
+        if self.all() == voters { self } else { Members { voters, learners: self.learners.union(voters), ..self } }
+    }
+
+    /// Returns whether the shard still awaits its first members. Its founder then has the mark of
+    /// [`Members::replacing`], which no command can give to an only voter.
+    #[inline]
+    pub(crate) fn is_founding(&self) -> bool {
+        if self.learners.is_empty() {
+            return false;
+        }
+        let founder = if self.outgoing.is_empty() { self.voters } else { self.outgoing };
+        founder.len() == 1 && self.replacing() == founder
+    }
+
     /// Returns whether this node decides alone.
     pub fn is_only_elector(&self, node: NodeId) -> bool {
         self.electors() == NodeSet::from_iter([node])

@@ -161,7 +161,7 @@ pub enum HelloError {
     /// The peer used another data directory before: it lost its log.
     #[error(
         "data directory {:#018x} was expected, but the hello names {:#018x}: the node has lost its log; start it with \
-         an empty directory and `join = true`, and run `plimsoll members replace`",
+         an empty directory, and run `plimsoll members replace`",
         .expected.0, .found.0
     )]
     Store { expected: StoreId, found: StoreId },
@@ -171,8 +171,7 @@ pub enum HelloError {
     /// The settings that all nodes of a cluster share differ. `found` is the checksum of the other end's settings.
     #[error(
         "the shared settings differ: {expected} (checksum {:#010x}) here, checksum {found:#010x} in the hello; make \
-         [[member]], shards, engine.streams and engine.bundles equal in the configurations of all nodes, and restore \
-         all of them from the same backup or none",
+         [[member]], shards, engine.streams and engine.bundles equal in the configurations of all nodes",
         .expected.checksum()
     )]
     Settings { expected: ClusterSettings, found: u32 },
@@ -200,8 +199,8 @@ pub enum HelloError {
     Unknown { reason: u64 },
     /// The two nodes belong to two clusters with the same name.
     #[error(
-        "two clusters have one name: founding {expected} runs here, and the hello names founding {found}; stop the \
-         nodes of the wrong one, and start them with the right data directories, or restore all nodes from one backup"
+        "two clusters have one name: founding {expected} runs here, and the hello names founding {found}; only one \
+         node may found a cluster, and `plimsoll status` says which nodes to stop"
     )]
     Founding { expected: FoundingId, found: FoundingId },
     /// The number of shards, `engine.streams` or `engine.bundles` differs: see [`Extensions::shape`].

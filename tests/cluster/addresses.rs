@@ -110,6 +110,10 @@ fn client_believes_the_majority_instead_of_the_first_node() {
     for node in [NODE_1, NODE_2] {
         cluster.reconfigure(node, |config| (config.lanes, config.shards) = (1, 4)).unwrap();
     }
+    let mut pair = cluster.config(NODE_1).clone();
+    pair.members.truncate(2);
+    pair.dpdk.peers.retain(|peer| peer.id != NODE_3.0);
+    plimsoll::Node::create(&pair, false).unwrap();
     cluster.start(NODE_3).unwrap();
     let odd = address(&cluster, NODE_3);
     let options = ClientOptions { members: vec![(NODE_3, odd.into())], ..options_with(&cluster, odd) };

@@ -23,6 +23,7 @@ async fn readers_and_releases_of_a_client_keep_to_its_history() {
     let client = AsyncClient::connect(options).await.unwrap();
     cluster.kill(NodeId(1)).unwrap();
     std::fs::remove_dir_all(&cluster.config(NodeId(1)).data_dir).unwrap();
+    plimsoll::Node::create(cluster.config(NodeId(1)), false).unwrap();
     cluster.start_all().unwrap();
     let last = Ledger::open(&cluster, 0).commit_last();
     let (released, followed) = tokio::join!(client.release(SHARD, last), client.follow(SHARD, Index(1)));

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::ledger::Ledger;
 use crate::support::KillOnDrop;
-use crate::{PATIENCE, assert_done, binary, cluster, run_documented, small, wait_for};
+use crate::{PATIENCE, assert_done, binary, cluster, run_documented, small};
 
 const LONG: usize = 64 << 10;
 
@@ -27,21 +27,6 @@ fn plimsoll(command: &str, directory: &Path, config: &Path) -> Output {
 fn assert_refused(output: &Output, why: &str) {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && error.contains(why), "{error}");
-}
-
-/// Two backups can hold different records at the same index, so nodes restored from different ones must not talk.
-fn start_with_one_of_another_backup(restored: &mut Cluster, directory: &Path, another: &Path) {
-    let wrong = NodeId(3);
-    let restore = |restored: &Cluster, backup: &Path| {
-        std::fs::remove_dir_all(&restored.config(wrong).data_dir).unwrap();
-        assert_done(&plimsoll("restore", backup, restored.config_path(wrong)));
-    };
-    restore(restored, another);
-    restored.start_all().unwrap();
-    wait_for("the node from another backup is rejected", || restored.log_tail(wrong).contains("names founding"));
-    restored.kill(wrong).unwrap();
-    restore(restored, directory);
-    restored.start(wrong).unwrap();
 }
 
 #[test]
@@ -71,8 +56,6 @@ fn the_backup_was_needed() {
         assert_done(&backup.join().unwrap());
     });
     busy.await_outcomes();
-    let later = lost.directory().join("later");
-    assert_done(&plimsoll("backup", &later, config));
     assert_refused(&plimsoll("backup", &directory, config), "is not empty");
     assert_refused(&plimsoll("restore", &directory, config), "another name");
     for id in lost.ids() {
@@ -81,11 +64,9 @@ fn the_backup_was_needed() {
 
     let mut restored = cluster("restored", &shape);
     fail_two_restores(&restored, node, &directory);
-    for id in restored.ids() {
-        assert_done(&plimsoll("restore", &directory, restored.config_path(id)));
-    }
-    assert_refused(&plimsoll("restore", &directory, restored.config_path(node)), "belongs to a node");
-    start_with_one_of_another_backup(&mut restored, &directory, &later);
+    assert_done(&plimsoll("restore", &directory, restored.config_path(node)));
+    assert_refused(&plimsoll("restore", &directory, restored.config_path(node)), "belongs to a cluster");
+    restored.start_all().unwrap();
     restored.await_leaders().unwrap();
     let ids = restored.ids();
     for ledger in [&mut quiet, &mut busy] {
@@ -129,7 +110,7 @@ fn backup_that_is_outrun_in_one_shard_keeps_the_others_whole() {
     assert!(plimsoll::backup::Backup::load(&directory).unwrap().shard[1].first <= first.0);
 }
 
-/// No node starts where a restore has failed. The remains stay, because the next restore needs no cleaning up.
+/// No node starts where a restore was killed. The remains stay, because the next restore needs no cleaning up.
 fn fail_two_restores(restored: &Cluster, node: NodeId, directory: &Path) {
     let (shard, hidden) = (directory.join("shard-00002"), directory.join("hidden"));
     std::fs::rename(&shard, &hidden).unwrap();
@@ -140,10 +121,11 @@ fn fail_two_restores(restored: &Cluster, node: NodeId, directory: &Path) {
     assert_done(&verify());
     // A restore that is killed leaves a part of a log.
     let remains = restored.config(node).log_directory(LaneId(0));
-    std::fs::create_dir(&remains).unwrap();
+    std::fs::create_dir_all(&remains).unwrap();
+    std::fs::write(restored.config(node).data_dir.join("restoring"), "").unwrap();
     std::fs::write(remains.join("segment-00000000.log"), "half a segment").unwrap();
     let started = Command::new(binary()).args(["node", "--config"]).arg(restored.config_path(node)).output().unwrap();
-    assert_refused(&started, "a restore has not finished");
+    assert_refused(&started, "has not finished");
 }
 
 /// One machine is enough to continue. The others join it.
@@ -170,9 +152,6 @@ fn a_restored_node_grows_to_three() {
     grown.reconfigure(one, shorten).unwrap();
     assert_done(&plimsoll("restore", &directory, grown.config_path(one)));
     grown.reconfigure(one, |config| config.clone_from(&whole)).unwrap();
-    for &id in &ids[1..] {
-        grown.reconfigure(id, |config| config.join = true).unwrap();
-    }
     grown.start_all().unwrap();
     let set = ["members", "set", "1", "2", "3", "--config"];
     assert_done(&Command::new(binary()).args(set).arg(grown.config_path(one)).output().unwrap());

@@ -84,6 +84,7 @@ fn embedding_thread_keeps_its_affinity_until_it_leaves() {
     let cluster = cluster("embedding", &ClusterOptions { nodes: 1, ..stable() });
     let mut config = cluster.config(NODE).clone();
     config.cpu.cores = vec![core];
+    Node::create_empty(&config, false).unwrap();
     let before = sched_getaffinity(None).unwrap();
     let node = Node::start(config).unwrap();
     assert_eq!(sched_getaffinity(None).unwrap(), before);

@@ -1,4 +1,4 @@
-//! Wrong data directories: an older copy, and a first start with the wrong path.
+//! Wrong data directories: an older copy, the directory of another founding, and files that vanish.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -114,25 +114,6 @@ fn a_copy_of_a_running_nodes_directory_is_rejected_by_its_peers() {
     await_follower(&cluster, node);
 }
 
-#[test]
-fn peers_accept_a_corrected_data_directory_after_the_first_start() {
-    let mut cluster = cluster("wrong-directory", &stable());
-    let [late, others @ ..] = &cluster.ids()[..] else { unreachable!("there are three nodes") };
-    let late = *late;
-    for &node in others {
-        cluster.start(node).unwrap();
-    }
-    cluster.await_leaders().unwrap();
-    let right = cluster.config(late).data_dir.clone();
-    cluster.reconfigure(late, |config| config.data_dir = right.with_extension("wrong")).unwrap();
-    cluster.start(late).unwrap();
-    await_follower(&cluster, late);
-    cluster.kill(late).unwrap();
-    cluster.reconfigure(late, |config| config.data_dir.clone_from(&right)).unwrap();
-    cluster.start(late).unwrap();
-    await_follower(&cluster, late);
-}
-
 fn started_with_records(name: &str) -> Cluster {
     let mut cluster = cluster(name, &stable());
     cluster.start_all().unwrap();
@@ -144,12 +125,12 @@ fn history(cluster: &Cluster, node: NodeId) -> String {
     fs::read_to_string(cluster.config(node).data_dir.join("history.toml")).unwrap_or_default()
 }
 
-/// Waits until a node has saved the id of its founding, and returns it.
+/// Waits until a node has saved the whole id of its founding, and returns it.
 fn await_founding(cluster: &Cluster, node: NodeId) -> String {
     let saved = || {
         let history = history(cluster, node);
         let id = history.lines().find_map(|line| line.strip_prefix("founding = "))?.trim_matches('"');
-        (id != "0000000000000000").then(|| id.to_owned())
+        (!id.ends_with("00000000")).then(|| id.to_owned())
     };
     crate::wait_for("the node saves its founding", || saved().is_some());
     saved().unwrap()
@@ -192,29 +173,6 @@ fn a_peer_that_has_only_seen_a_later_run_rejects_the_older_copy() {
 }
 
 #[test]
-fn empty_nodes_found_no_cluster_after_a_peer_has_shown_one() {
-    let mut cluster = started_with_records("no-second-founding");
-    let (survivor, emptied) = (NodeId(1), [2, 3].map(NodeId));
-    await_founding(&cluster, survivor);
-    empty(&mut cluster, emptied);
-    cluster.start(emptied[0]).unwrap();
-    crate::wait_for("the node hears of the cluster", || history(&cluster, emptied[0]).contains("exists = true"));
-    // Only the file of node 2 knows of the cluster now.
-    cluster.kill(survivor).unwrap();
-    cluster.kill(emptied[0]).unwrap();
-    for node in emptied {
-        cluster.start(node).unwrap();
-    }
-    crate::wait_for("a node refuses a vote", || {
-        emptied.iter().any(|&id| cluster.log(id).contains("founds no cluster"))
-    });
-    let mut client = Client::connect(cluster.client_options()).unwrap();
-    for node in emptied {
-        assert_eq!(client.status(node, ShardId(0), PATIENCE).unwrap().term.0, 0);
-    }
-}
-
-#[test]
 fn clients_tell_two_foundings_apart() {
     let mut cluster = cluster("two-foundings", &ClusterOptions { admin: true, ..stable() });
     let (survivor, emptied) = (NodeId(1), [2, 3].map(NodeId));
@@ -231,6 +189,10 @@ fn clients_tell_two_foundings_apart() {
     });
     cluster.kill(survivor).unwrap();
     empty(&mut cluster, emptied);
+    let mut without_survivor = cluster.config(emptied[0]).clone();
+    without_survivor.members.remove(0);
+    without_survivor.dpdk.peers.retain(|peer| peer.id != survivor.0);
+    plimsoll::Node::create(&without_survivor, false).unwrap();
     for node in emptied {
         cluster.start(node).unwrap();
     }
@@ -284,14 +246,12 @@ fn changed_digit_in_the_records_of_the_peers_prevents_the_start() {
 }
 
 #[test]
-fn new_cluster_ignores_the_checkpoints_of_an_earlier_one() {
-    let mut cluster = cluster("old-checkpoint", &ClusterOptions { nodes: 1, ..stable() });
+fn new_cluster_refuses_the_checkpoints_of_an_earlier_one() {
+    let cluster = cluster("old-checkpoint", &ClusterOptions { nodes: 1, ..stable() });
     let config = cluster.config(NodeId(1));
     let store = plimsoll::CheckpointStore::new(config.checkpoints());
     store.begin(config.cluster_id(), vec![plimsoll::Index(9)]).unwrap().save().unwrap();
-    cluster.start_all().unwrap();
-    cluster.await_leaders().unwrap();
-    assert!(store.newest().unwrap().is_none());
+    assert!(cluster.create().unwrap_err().to_string().contains("checkpoints of another log"));
 }
 
 #[test]
@@ -321,7 +281,8 @@ fn only_voter_with_an_empty_directory_founds_no_cluster_beside_its_learner() {
     let earlier_bytes = cluster.log(voter).len();
     cluster.start(voter).unwrap();
     let said = |words: &str| cluster.log(voter)[earlier_bytes..].contains(words);
-    crate::wait_for_nodes(&cluster, "the voter decides", || said("founds no cluster") || said("leads term"));
+    crate::wait_for_nodes(&cluster, "the voter decides", || said("waits for the cluster") || said("leads term"));
+    assert!(!crate::health::run(&cluster, &["read", "--timeout", "1"]).status.success());
     assert!(!said("leads term"), "{}", cluster.log_tail(voter));
 }
 

@@ -75,10 +75,9 @@ fn nodes_started_two_seconds_apart_elect_once() {
     quiet(Duration::from_secs(2));
     let mut client = wait_for_some("node 1 accepts clients", || Client::connect(cluster.client_options()).ok());
     let alone = client.status(NodeId(1), ShardId(0), PATIENCE).unwrap();
-    assert_eq!((alone.term, alone.leader, alone.elections), (Term(0), None, 0), "a single node stays in pre-vote");
+    assert_eq!(alone.leader, None, "a founder shows no leader before its members have joined");
     cluster.start(NodeId(2)).unwrap();
     quiet(Duration::from_secs(2));
-    cluster.await_leaders().unwrap();
     cluster.start(NodeId(3)).unwrap();
     assert_one_election(&mut cluster);
 }

@@ -70,6 +70,7 @@ fn kill_behind_silent_links(name: &str, options: ClusterOptions) {
     let mut cluster = cluster(name, &ClusterOptions { tune: patient_followers, ..options });
     let proxies = Proxies::between(&mut cluster);
     cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
     let mut client = patient_client(&cluster);
     let leader = await_leader(&mut client);
     let is_unavailable = || cluster.log(leader).contains("cannot hold lifelines");

@@ -75,20 +75,13 @@ fn node_that_has_lost_its_disk_is_reported_everywhere_until_it_is_replaced() {
     cluster.kill(NODE_3).unwrap();
     fs::remove_dir_all(&cluster.config(NODE_3).data_dir).unwrap();
     cluster.start(NODE_3).unwrap();
-    let (code, status) = await_findings(&cluster, &[("rejected", &[3]), ("no_spare", &[])]);
+    let (code, status) = await_findings(&cluster, &[("other_directory", &[3]), ("no_spare", &[])]);
     assert_eq!((code, &status["is_well"], &status["spare_voters"]), (Some(0), &json!(false), &json!(0)), "{status}");
-    await_page(&cluster, NODE_1, "/health/ready", 200, "warning: lane 0: node 3 is rejected");
-    await_page(&cluster, NODE_1, "/overview.json", 200, "node 3 is rejected");
-    let sample = r#"plimsoll_health_problem{lane="0",problem="rejected",effect="node_outage",member="3"} 1"#;
+    await_page(&cluster, NODE_1, "/health/ready", 200, "warning: lane 0: node 3 runs on another data directory");
+    await_page(&cluster, NODE_1, "/overview.json", 200, "node 3 runs on another data directory");
+    let sample = r#"plimsoll_health_problem{lane="0",problem="other_directory",effect="node_outage",member="3"} 1"#;
     await_page(&cluster, NODE_1, "/metrics", 200, sample);
-    await_page(&cluster, NODE_3, "/health/ready", 503, "");
     await_page(&cluster, NODE_3, "/metrics", 200, "\nplimsoll_health_ready 0\n");
-
-    cluster.kill(NODE_3).unwrap();
-    fs::remove_dir_all(&cluster.config(NODE_3).data_dir).unwrap();
-    cluster.reconfigure(NODE_3, |config| config.join = true).unwrap();
-    cluster.start(NODE_3).unwrap();
-    assert_eq!(await_findings(&cluster, &[("other_directory", &[3]), ("no_spare", &[])]).0, Some(0));
     await_page(&cluster, NODE_3, "/health/ready", 503, "node 3 is no member");
     assert_done(&run(&cluster, &["members", "replace", "3"]));
     assert_eq!(await_findings(&cluster, &[]).1["is_well"], true);
@@ -130,6 +123,7 @@ fn full_log_is_an_outage_until_entries_are_released() {
 #[test]
 fn client_that_reaches_only_one_node_claims_no_outage() {
     let mut cluster = cluster("health-reach", &ClusterOptions { admin: true, sealed: false, ..stable() });
+    crate::join_and_stop(&mut cluster);
     // Each node reports the HTTP servers of the others, which are no nodes to a client.
     let servers: Vec<_> = cluster.ids().into_iter().map(|node| cluster.config(node).admin.listen.unwrap()).collect();
     for node in cluster.ids() {

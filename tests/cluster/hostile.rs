@@ -496,6 +496,7 @@ fn address_of(config: &Config, node: NodeId) -> SocketAddr {
 #[test]
 fn node_with_swapped_peer_addresses_disturbs_no_other() {
     let mut cluster = cluster("mixed", &small());
+    crate::join_and_stop(&mut cluster);
     cluster.reconfigure(NodeId(1), swap_peers).unwrap();
     cluster.start_all().unwrap();
     let mut ledger = Ledger::open(&cluster, 0);

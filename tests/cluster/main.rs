@@ -15,6 +15,7 @@ mod devices;
 mod directories;
 mod elections;
 mod failover;
+mod founding;
 mod garbage;
 mod health;
 mod hostile;
@@ -68,6 +69,16 @@ fn binary() -> &'static Path {
 /// Creates a small cluster without starting its nodes.
 fn cluster(name: &str, shape: &ClusterOptions) -> Cluster {
     Cluster::new(binary(), &cluster_dir(name), shape).unwrap()
+}
+
+/// Lets the first members of a cluster join, and stops them. Their output begins anew.
+fn join_and_stop(cluster: &mut Cluster) {
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    for id in cluster.ids() {
+        survivors::stop_cleanly(cluster, id);
+        std::fs::remove_file(cluster.directory().join(format!("node-{id}.log"))).unwrap();
+    }
 }
 
 /// Waits until `is_true` returns true. A failure shows the last lines of all nodes.

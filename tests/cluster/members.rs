@@ -69,7 +69,6 @@ fn grow_from_one(name: &str, options: &ClusterOptions) {
     cluster.reconfigure(first, |config| config.clone_from(&whole)).unwrap();
     reload(&mut cluster, first, "loaded the addresses of node 3");
     for id in [ids[0], ids[2]] {
-        cluster.reconfigure(id, |config| config.join = true).unwrap();
         cluster.start(id).unwrap();
     }
     set_voters(&outdated, &["1", "2", "3"]);
@@ -115,7 +114,6 @@ fn new_voters_are_added_only_once_they_reach_each_other() {
     reload(&mut cluster, first, "loaded the addresses");
     for (id, other) in [(NodeId(2), 2), (NodeId(3), 1)] {
         let mistype = |config: &mut Config| {
-            config.join = true;
             let member = &mut config.members[other];
             member.peer = format!("127.0.0.9:{}", member.peer.port()).parse().unwrap();
             for peer in config.dpdk.peers.iter_mut().filter(|peer| peer.id == member.id) {
@@ -155,13 +153,6 @@ fn a_disk_died() {
     ledger.load(4, |ledger| ledger.acknowledged.len() >= 100);
     cluster.kill(lost).unwrap();
     fs::remove_dir_all(&cluster.config(lost).data_dir).unwrap();
-    cluster.start(lost).unwrap();
-    // The node that greets gets the rejection, or writes it.
-    let is_rejected = |cluster: &Cluster| cluster.ids().iter().any(|&id| cluster.log(id).contains("join = true"));
-    crate::wait_for("the peers reject the empty disk", || is_rejected(&cluster));
-    cluster.kill(lost).unwrap();
-    fs::remove_dir_all(&cluster.config(lost).data_dir).unwrap();
-    cluster.reconfigure(lost, |config| config.join = true).unwrap();
     cluster.start(lost).unwrap();
 
     let config = cluster.config_path(other).to_owned();
@@ -206,7 +197,6 @@ fn the_cluster_grew() {
         reload(&mut cluster, id, "loaded the addresses of node 4 and node 5");
     }
     for &id in new {
-        cluster.reconfigure(id, |config| config.join = true).unwrap();
         cluster.start(id).unwrap();
     }
     for &id in new {
@@ -304,7 +294,6 @@ fn with_a_lost_disk(name: &str) -> Cluster {
     Ledger::open(&cluster, 0).load(4, |ledger| ledger.acknowledged.len() >= 10);
     cluster.kill(NodeId(3)).unwrap();
     fs::remove_dir_all(&cluster.config(NodeId(3)).data_dir).unwrap();
-    cluster.reconfigure(NodeId(3), |config| config.join = true).unwrap();
     cluster
 }
 

@@ -275,6 +275,7 @@ fn node_does_not_start_if_its_metrics_port_is_in_use() {
     let id = NodeId(1);
     let address = metrics_address(&cluster, id);
     let _taken = TcpListener::bind(address).unwrap();
+    cluster.skip_create();
     cluster.start(id).unwrap();
     assert_eq!(cluster.wait(id).unwrap().code(), Some(2));
     let log = cluster.log_tail(id);

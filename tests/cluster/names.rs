@@ -45,6 +45,7 @@ fn nodes_and_clients_reach_members_by_name_over_tcp_and_udp() {
 #[test]
 fn unresolved_name_is_reported_once_and_other_nodes_serve() {
     let mut cluster = cluster("unresolved", &ClusterOptions { links: vec![LinkKind::Tcp], ..small() });
+    crate::join_and_stop(&mut cluster);
     let one = NodeId(1);
     let port = cluster.config(one).members[2].peer.port();
     let name = format!("node3.invalid:{port}");

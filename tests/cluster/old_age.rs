@@ -77,8 +77,9 @@ fn age_log(cluster: &Cluster, node: NodeId, segment: u32) {
 fn old_cluster(name: &str, segments: [u32; 3]) -> Cluster {
     let mut cluster = cluster(name, &ClusterOptions { segment_mib: 8, capacity_mib: 64, ..stable() });
     let backup = write_backup(&cluster);
+    Node::restore(&backup, cluster.config(NodeId(1)), false).unwrap();
+    crate::join_and_stop(&mut cluster);
     for (node, segment) in cluster.ids().into_iter().zip(segments) {
-        Node::restore(&backup, cluster.config(node), false).unwrap();
         fs::write(cluster.config(node).data_dir.join("incarnation"), format!("{INCARNATION:010}\n")).unwrap();
         age_log(&cluster, node, segment);
     }
@@ -95,7 +96,6 @@ fn plimsoll(cluster: &Cluster, words: &[&str]) -> std::process::Output {
 fn replace_last_node(cluster: &mut Cluster) {
     let node = NodeId(3);
     fs::remove_dir_all(&cluster.config(node).data_dir).unwrap();
-    cluster.reconfigure(node, |config| config.join = true).unwrap();
     cluster.start(node).unwrap();
     assert_done(&plimsoll(cluster, &["members", "replace", "3"]));
 }

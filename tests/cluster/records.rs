@@ -112,14 +112,15 @@ fn read_respects_its_byte_limit_but_returns_a_record() {
     cluster.start_all().unwrap();
     let leader = cluster.await_leaders().unwrap()[0];
     let mut client = Client::connect(cluster.client_options()).unwrap();
+    let first = client.read_index(ShardId(0), PATIENCE).unwrap().1.next();
     for number in 0..20 {
         let outcome = submit_and_wait(&mut client, Submit::new(ShardId(0), &payload(number, 1000)));
         assert!(matches!(outcome, SubmitOutcome::Committed { .. }), "{outcome:?}");
     }
-    // Each record has a header of 64 bytes and its payload. The first entry is the leader's no-op.
+    // Each record has a header of 64 bytes and its payload.
     for (bytes_max, records) in [(0, 1), (1063, 1), (1064, 1), (2127, 1), (2128, 2), (5000, 4), (u32::MAX, 20)] {
-        let found = client.read(leader, ShardId(0), Index(2), bytes_max, None).unwrap().unwrap();
-        assert_eq!((found.bytes.len(), found.next), (records * 1064, Index(2 + records as u64)), "{bytes_max}");
+        let found = client.read(leader, ShardId(0), first, bytes_max, None).unwrap().unwrap();
+        assert_eq!((found.bytes.len(), found.next), (records * 1064, Index(first.0 + records as u64)), "{bytes_max}");
     }
 }
 

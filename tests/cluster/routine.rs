@@ -212,6 +212,6 @@ fn start_waits_for_a_reader_and_reports_to_an_abstract_socket() {
 fn new_cluster_name_with_a_trailing_space_is_refused() {
     let mut cluster = cluster("space", &ClusterOptions { nodes: 1, ..stable() });
     cluster.reconfigure(ONE, |config| config.cluster.push(' ')).unwrap();
-    assert_says(&run(&cluster, &["node"]), 2, "without the spaces");
+    assert_says(&run(&cluster, &["create"]), 2, "without the spaces");
     assert!(fs::read_dir(&cluster.config(ONE).data_dir).is_err());
 }

@@ -190,7 +190,6 @@ fn new_member_gets_all_entries_from_two_nodes_with_a_lost_sector_each() {
         stop_cleanly(&mut cluster, node);
     }
     std::fs::remove_dir_all(&cluster.config(new).data_dir).unwrap();
-    cluster.reconfigure(new, |config| config.join = true).unwrap();
     for node in [ONE, NodeId(2)] {
         lose_entry(&cluster, node, 200 * u64::from(node.0));
     }
@@ -296,9 +295,6 @@ fn founder_that_has_lost_the_change_of_members_does_not_lead_alone() {
     ledger.await_outcomes();
     stop_cleanly(&mut cluster, ONE);
     cluster.reconfigure(ONE, |config| config.clone_from(&whole)).unwrap();
-    for node in others {
-        cluster.reconfigure(node, |config| config.join = true).unwrap();
-    }
     cluster.start_all().unwrap();
     crate::wait_for("node 1 serves", || plimsoll::Client::connect(cluster.client_options()).is_ok());
     let add =

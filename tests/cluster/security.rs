@@ -172,6 +172,7 @@ fn each_client_may_do_what_its_role_allows() {
 #[test]
 fn node_of_another_authority_stays_outside() {
     let mut cluster = cluster("authorities", &small());
+    crate::join_and_stop(&mut cluster);
     let (own, foreign) = (certificates(&cluster, "certificates", &[]), certificates(&cluster, "foreign", &[]));
     for id in cluster.ids() {
         secure(&mut cluster, id, if id == NodeId(3) { &foreign } else { &own }, true);
@@ -186,7 +187,7 @@ fn node_of_another_authority_stays_outside() {
     crate::wait_for("nodes 1 and 2 report node 3", || reported(&cluster));
     let mut outsider = connect(&cluster, Some(credentials(&foreign, "node3"))).unwrap();
     let status = outsider.status(NodeId(3), ShardId(0), PATIENCE).unwrap();
-    assert_eq!((status.commit.0, status.leader), (0, None));
+    assert_eq!(status.leader, None);
 }
 
 #[test]
@@ -436,6 +437,7 @@ fn sealed_node_that_cannot_start_ends() {
     secure(&mut cluster, NodeId(1), &directory, true);
     let file = directory.join("ca.pem");
     cluster.reconfigure(NodeId(1), |config| config.data_dir = file).unwrap();
+    cluster.skip_create();
     cluster.start(NodeId(1)).unwrap();
     crate::wait_for("the node ends", || cluster.try_wait(NodeId(1)).unwrap().is_some());
 }

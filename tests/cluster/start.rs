@@ -9,7 +9,7 @@ use plimsoll::config::{LinkKind, Member, MemberRole};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::{Index, NodeId, ShardId};
 
-use crate::{PATIENCE, binary, cluster, small, wait_for_nodes};
+use crate::{PATIENCE, binary, cluster, small};
 
 fn run(config: &Path) -> Output {
     Command::new(binary()).args(["node", "--config"]).arg(config).output().unwrap()
@@ -172,9 +172,9 @@ fn node_does_not_start_with_an_invalid_configuration() {
 }
 
 #[test]
-fn peers_reject_a_node_that_lost_its_data() {
+fn node_that_lost_its_data_does_not_count() {
     // A member whose directory was wiped has an empty log and no votes. If accepted, it could help to elect a leader
-    // that lacks acknowledged records. Its peers detect this, because they remember its store.
+    // that lacks acknowledged records. The members name its former directory.
     let mut cluster = cluster("wiped", &small());
     cluster.start_all().unwrap();
     let leader = cluster.await_leaders().unwrap()[0];
@@ -187,11 +187,8 @@ fn peers_reject_a_node_that_lost_its_data() {
     cluster.kill(wiped).unwrap();
     fs::remove_dir_all(&cluster.config(wiped).data_dir).unwrap();
     cluster.start(wiped).unwrap();
-    wait_for_nodes(&cluster, "the loss is detected", || {
-        [leader, wiped].iter().any(|&id| cluster.log(id).contains("lost its log"))
-    });
+    crate::health::await_findings(&cluster, &[("other_directory", &[wiped.0]), ("no_spare", &[])]);
     ledger.load(4, |ledger| ledger.acknowledged.len() >= 100);
     let status = client.status(wiped, ShardId(0), PATIENCE).unwrap();
-    assert_eq!(status.leader, None, "the wiped node follows a leader");
     assert_eq!(status.commit.0, 0);
 }

@@ -167,7 +167,7 @@ fn one_surviving_disk_becomes_a_serving_cluster() {
             ["plimsoll", "backup"] => {
                 assert!(follow(command, &lost, ONE).contains("shard 1: known as committed up to"))
             }
-            ["plimsoll", "restore"] => new.ids().into_iter().for_each(|id| drop(follow(command, &new, id))),
+            ["plimsoll", "restore"] => drop(follow(command, &new, ONE)),
             ["systemctl", "enable"] => drop(new.start_all().and_then(|()| new.await_leaders()).unwrap()),
             ["plimsoll", "status"] => drop(follow(command, &new, ONE)),
             // The new nodes have their own directories, which belong to the user of the test.
@@ -367,32 +367,6 @@ fn device_is_restored_after_a_failure_and_backed_up_without_its_directory() {
     fs::remove_dir_all(&on_device.config(ONE).data_dir).unwrap();
     assert_done(&run(&on_device, ONE, &["backup", text(&second), "--from", text(device.path())], ""));
     assert!(records_in(&second, "from-device") == records);
-}
-
-#[test]
-fn nodes_from_backups_that_differ_only_in_content_reject_each_other() {
-    let backups = ["pay 100\n", "pay 900\n"].map(|record| {
-        let mut cluster = cluster("content", &shape(1));
-        cluster.reconfigure(ONE, |config| config.cluster = "one name".to_owned()).unwrap();
-        cluster.start(ONE).unwrap();
-        wait_for("the node leads", || run(&cluster, ONE, &["status"], "").status.success());
-        append(&cluster, ONE, record);
-        assert_done(&run(&cluster, ONE, &["backup", text(&cluster.directory().join("backup"))], ""));
-        cluster.kill(ONE).unwrap();
-        cluster
-    });
-    let [first, second] = backups.each_ref().map(|cluster| cluster.directory().join("backup"));
-    // The comments hold the date of a backup.
-    let manifests = [&first, &second]
-        .map(|backup| fs::read_to_string(backup.join("manifest.toml")).unwrap().parse::<toml::Table>().unwrap());
-    assert_eq!(manifests[0], manifests[1]);
-    let mut mixed = cluster("mixed", &shape(3));
-    for (id, backup) in [(ONE, first), (NodeId(2), second)] {
-        assert_done(&run(&mixed, id, &["restore", text(&backup)], ""));
-        mixed.start(id).unwrap();
-    }
-    wait_for("the nodes reject each other", || mixed.all_log_tails().contains("founding"));
-    assert!(!mixed.all_log_tails().contains("leads term"), "{}", mixed.all_log_tails());
 }
 
 #[test]

@@ -5,7 +5,6 @@ use std::process::Output;
 
 use plimsoll::client::Writer;
 use plimsoll::local::{Cluster, ClusterOptions};
-use plimsoll::node::Node;
 use plimsoll::types::{NodeId, ShardId};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -45,7 +44,7 @@ fn await_level(cluster: &Cluster, level: &str, holding: &[u32]) {
 /// Returns three nodes, of which the second has a hold. A node that has never met its peers has the last level.
 fn held_by_two(name: &str) -> Cluster {
     let mut cluster = cluster(name, &stable());
-    drop(Node::start(cluster.config(TWO).clone()).unwrap());
+    drop(cluster.embed(TWO).unwrap());
     assert_says(&survivors::run(&cluster, TWO, &["way-back", "hold", "0.1.3"], ""), 0, "node 2 holds the way back");
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
@@ -125,7 +124,7 @@ fn slips_are_errors() {
     for arguments in [&["way-back", "hold", "0.1.3"][..], &["way-back", "unhold"]] {
         assert_says(&run(&cluster, arguments), 2, "no node has started on");
     }
-    drop(Node::start(cluster.config(ONE).clone()).unwrap());
+    drop(cluster.embed(ONE).unwrap());
     for release in ["0.13", "0.1.2", env!("CARGO_PKG_VERSION")] {
         assert_says(&run(&cluster, &["way-back", "hold", release]), 2, "only to the last release; name 0.1.3");
     }

@@ -64,7 +64,7 @@ fn device_with_data_is_rejected_until_formatted() {
     let before = read_device(&device);
     let printed = run_failing(&["node", "--config", &config]);
     let expected = format!(
-        "device {} holds a GUID partition table. If that may be destroyed, start the node once with --format; if not, configure \
+        "device {} holds a GUID partition table. If that may be destroyed, run this command once with --format; if not, configure \
          another device; nothing was changed",
         device.path().display()
     );
@@ -73,8 +73,12 @@ fn device_with_data_is_rejected_until_formatted() {
     assert!(!cluster.config(NODE_1).data_dir.exists(), "the data directory was created");
     assert!(run_failing(&["log", "verify", &device.path().display().to_string()]).contains("GUID"));
 
+    assert!(run_failing(&["create", "--config", &config]).contains(&expected));
+    assert_eq!(read_device(&device), before);
+    std::fs::remove_dir_all(&cluster.config(NODE_1).data_dir).unwrap();
     start_with_format(&mut cluster, &config);
-    // The device now belongs to the node, and `--format` has no more effect.
+    // The device now belongs to the waiting node. Its founding needs no `--format`, which has no more effect.
+    assert!(run(&["create", "--config", &config]).status.success());
     assert_node_works(&mut cluster, &config);
     start_with_format(&mut cluster, &config);
     cluster.start(NODE_1).unwrap();
@@ -127,7 +131,7 @@ fn foreign_device_is_rejected() {
     let (second, foreign) = one_node("stranger", &device);
     let printed = run_failing(&["node", "--config", &foreign]);
     let whose = format!("holds the log of node 1 of cluster {:016x}", first.config(NODE_1).cluster_id().0);
-    assert!(printed.contains(&whose) && printed.contains("start the node once with --format"), "{printed}");
+    assert!(printed.contains(&whose) && printed.contains("run this command once with --format"), "{printed}");
     assert!(!second.config(NODE_1).data_dir.exists());
     // This node with an empty data directory: its filesystem may not be mounted.
     let own = first.config(NODE_1).data_dir.clone();

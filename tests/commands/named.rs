@@ -65,7 +65,8 @@ fn find_commands(text: &str, is_script: bool) -> Vec<String> {
                 let is_program =
                     before.is_empty() || [" ", "(", "=", "bin/", "release/"].iter().any(|end| before.ends_with(end));
                 rest = &rest[at + "plimsoll ".len()..];
-                if is_program {
+                // In `runuser -u plimsoll -- COMMAND`, the word is a user.
+                if is_program && !rest.starts_with("-- ") {
                     commands.push(rest.split(['&', '|', ';', '>', ')', '#']).next().unwrap().trim().to_owned());
                 }
             }

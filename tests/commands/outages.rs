@@ -160,10 +160,10 @@ fn node_finds_its_data_from_any_directory() {
     cluster.kill(NODE_1).unwrap();
     cluster.reconfigure(NODE_1, |config| config.data_dir = "data".into()).unwrap();
     let data_dir = cluster.directory().canonicalize().unwrap().join("data");
+    assert!(plimsoll(&["create", "--config", &config]).current_dir("/").output().unwrap().status.success());
+    assert!(data_dir.join("identity.toml").exists());
     cluster.start(NODE_1).unwrap();
     cluster.await_leaders().unwrap();
-    let created = format!("made a new data directory, without any record: {}", data_dir.display());
-    assert!(cluster.log(NODE_1).contains(&created), "{}", cluster.log(NODE_1));
     assert!(run_with_input(b"one\n", &["append", "--config", &config]).status.success());
     cluster.kill(NODE_1).unwrap();
 

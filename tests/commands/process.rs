@@ -26,6 +26,7 @@ struct NodeChild(KillOnDrop);
 impl NodeChild {
     /// Starts node 1. The command line begins with `before`.
     fn start(cluster: &Cluster, before: &[&str], stderr: impl Into<Stdio>) -> NodeChild {
+        cluster.create().unwrap();
         let binary = binary().display().to_string();
         let config = cluster.config_path(NODE_1).display().to_string();
         let words = [before, &[&binary, "node", "--with-parent", "--config", &config]].concat();
@@ -161,6 +162,7 @@ fn use_missing_address(address: &mut Address) {
 #[test]
 fn node_waits_until_its_address_exists() {
     let mut cluster = one_node("address");
+    cluster.skip_create();
     cluster.reconfigure(NODE_1, |config| use_missing_address(&mut config.members[0].peer)).unwrap();
     let (file, lines) = stderr_file(&cluster);
     let mut node = NodeChild::start(&cluster, &["env"], file);

@@ -17,15 +17,15 @@ fn append_and_read_support_every_format() {
 
     fs::write(&input, "first\n\nsecond\nlast without a line feed").unwrap();
     let printed = run_expecting(0, &["append", "--config", &config, "--input", &input, "--epoch", "9"]);
-    // The first entry is the leader's no-op.
-    assert!(printed.starts_with("3 records committed at indices 2 to 4, 0 unknown"), "{printed}");
+    // The first entries are the founder's no-op and the steps by which the members have joined.
+    assert!(printed.starts_with("3 records committed at indices 6 to 8, 0 unknown"), "{printed}");
     fs::write(&input, "abcdefgh--").unwrap();
     let printed = run_expecting(0, &["append", "--config", &config, "--input", &input, "--record-bytes", "4"]);
-    assert!(printed.starts_with("3 records committed at indices 5 to 7"), "{printed}");
+    assert!(printed.starts_with("3 records committed at indices 9 to 11"), "{printed}");
     let output = run_with_input(b"from\nstandard input\n", &["append", "--config", &config]);
     let (printed, errors) = output_texts(&output);
     assert_eq!((output.status.code(), errors.as_str()), (Some(0), ""));
-    assert!(printed.starts_with("2 records committed at indices 8 to 9"), "{printed}");
+    assert!(printed.starts_with("2 records committed at indices 12 to 13"), "{printed}");
 
     let read = |more: &[&str]| run_expecting(0, &[&["read", "--config", &config], more].concat());
     // Reads from the leader: another node may not yet have received the last commit index.
@@ -33,14 +33,14 @@ fn append_and_read_support_every_format() {
     let leader = run_expecting(0, &["status", "--config", &config, "--json"]);
     let leader = crate::json(&leader)["shards"][0]["leader"].to_string();
     assert_eq!(read(&["--node", &leader]), all);
-    assert_eq!(read(&["--node", &leader, "--from", "8"]), "from\nstandard input\n");
-    assert_eq!(read(&["--node", &leader, "--from", "10"]), "");
-    assert_eq!(read(&["--node", &leader, "--from", "5", "--output", "raw"]), "abcdefgh--fromstandard input");
+    assert_eq!(read(&["--node", &leader, "--from", "12"]), "from\nstandard input\n");
+    assert_eq!(read(&["--node", &leader, "--from", "14"]), "");
+    assert_eq!(read(&["--node", &leader, "--from", "9", "--output", "raw"]), "abcdefgh--fromstandard input");
     let hex = read(&["--node", &leader, "--output", "hex"]);
     let lines: Vec<Vec<&str>> = hex.lines().map(|line| line.split(' ').collect()).collect();
     assert_eq!(lines.len(), 8);
-    assert_eq!((lines[0][0], lines[0][2], lines[0][3], lines[0][4]), ("2", "1", "9", "6669727374"));
-    assert_eq!((lines[3][0], lines[3][2], lines[3][3], lines[3][4]), ("5", "1", "0", "61626364"));
+    assert_eq!((lines[0][0], lines[0][2], lines[0][3], lines[0][4]), ("6", "1", "9", "6669727374"));
+    assert_eq!((lines[3][0], lines[3][2], lines[3][3], lines[3][4]), ("9", "1", "0", "61626364"));
 
     assert!(run_failing(&["read", "--config", &config, "--shard", "1"]).contains("shard 1"));
     assert!(run_failing(&["read", "--config", &config, "--node", "7"]).contains("node 7"));

@@ -27,7 +27,7 @@ fn status_lists_every_shard_on_every_node() {
             assert!(row["durable"].as_u64() <= row["last_index"].as_u64(), "{row}");
             assert!(row["commit"].as_u64() <= leaders[0]["commit"].as_u64(), "{row}");
         }
-        let entries = if leaders[0]["shard"] == 1 { 4 } else { 1 };
+        let entries = if leaders[0]["shard"] == 1 { 8 } else { 5 };
         assert_eq!((&leaders[0]["last_index"], &leaders[0]["commit"]), (&entries.into(), &entries.into()));
     }
 

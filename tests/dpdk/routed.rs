@@ -85,6 +85,7 @@ fn nodes_commit_through_a_gateway_and_gain_a_peer_behind_it() {
     let paths = [1, 2].map(|node| directory.join(format!("{node}.toml")).display().to_string());
     fs::write(&paths[0], config(directory, 1)).unwrap();
     fs::write(&paths[1], config(directory, 2) + &peer(1)).unwrap();
+    assert!(Command::new(PLIMSOLL).args(["create", "--config", &paths[0]]).status().unwrap().success());
     let log = directory.join("1.log").display().to_string();
     let start = |at: usize, log: Stdio| {
         KillOnDrop(

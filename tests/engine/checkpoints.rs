@@ -65,7 +65,7 @@ struct EngineNode {
 
 impl EngineNode {
     fn start(cluster: &Cluster, id: NodeId) -> EngineNode {
-        let node = Node::start(cluster.config(id).clone()).unwrap();
+        let node = cluster.embed(id).unwrap();
         let attach_point = node.attach_point();
         let attach = |shard, session| {
             let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(shard), session);
@@ -137,6 +137,11 @@ impl EngineCluster {
 
     fn start_nodes(cluster: Cluster, started: u32) -> EngineCluster {
         let nodes = (1..=started).map(|id| (id, EngineNode::start(&cluster, NodeId(id)))).collect();
+        let mut client = plimsoll::Client::connect(cluster.client_options()).unwrap();
+        for shard in (0..cluster.config(NODE).shards).filter(|_| started == NODES) {
+            // A read index waits until all nodes have joined.
+            client.read_index(ShardId(shard), PATIENCE).unwrap();
+        }
         EngineCluster { cluster, nodes, expected: Table::default() }
     }
 
@@ -320,12 +325,10 @@ fn engine_continues_from_backups_of_a_running_and_a_stopped_node() {
 
     for directory in [running, stopped] {
         let restored = EngineCluster::create("restored", 2);
-        for id in restored.ids() {
-            Node::restore(&directory, restored.config(id), false).unwrap();
-        }
+        Node::restore(&directory, restored.config(NODE), false).unwrap();
         let mut nodes = EngineCluster { expected: nodes.expected, ..EngineCluster::start_nodes(restored, NODES) };
-        assert!(nodes.nodes.values().all(|node| node.resumed == 1), "each engine begins with the checkpoint");
         nodes.await_equal_tables();
+        assert!(nodes.nodes.values().all(|node| node.resumed == 1), "each engine begins with the checkpoint");
         nodes.submit(CHECKPOINT_RECORDS / 4);
         nodes.await_equal_tables();
     }
@@ -377,7 +380,7 @@ fn node_gets_a_checkpoint_that_covers_less_of_a_quiet_shard_than_its_own() {
     nodes.register();
     nodes.submit(TWO_LAPS);
     nodes.await_equal_tables();
-    let quiet = vec![Index(0), Index(2)];
+    let quiet = vec![Index(0), Index(6)];
     replace_checkpoints(nodes.cluster.config(NodeId(NODES)), quiet, &empty_replica(), Table::default());
     nodes.nodes.insert(NODES, EngineNode::start(&nodes.cluster, NodeId(NODES)));
     nodes.await_equal_tables();
@@ -387,7 +390,8 @@ fn node_gets_a_checkpoint_that_covers_less_of_a_quiet_shard_than_its_own() {
 /// and node 3 has none. No replica can continue from any of them.
 #[test]
 fn nodes_merge_checkpoints_of_which_none_covers_all_shards() {
-    let mut nodes = EngineCluster::start("checkpoints-merged", 2, NODES - 1);
+    let mut nodes = EngineCluster::start("checkpoints-merged", 2, NODES);
+    nodes.nodes.remove(&NODES).unwrap().stop();
     nodes.register();
     let mut client = Client::connect(nodes.cluster.client_options()).unwrap();
     client.submit(client::Submit::new(ShardId(1), b"needs a checkpoint")).unwrap();
@@ -456,7 +460,7 @@ impl TwoStreams {
             ..ClusterOptions::default()
         };
         let cluster = with_streams(name, shape);
-        let node = Node::start(cluster.config(NODE).clone()).unwrap();
+        let node = cluster.embed(NODE).unwrap();
         let attach_point = node.attach_point();
         let attach = |shard, session| {
             let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(shard), session);
@@ -542,7 +546,6 @@ fn node_with_a_new_disk_begins_with_a_checkpoint() {
     let lost = (1..=NODES).find(|&id| id != leader).unwrap();
     nodes.nodes.remove(&lost).unwrap().stop();
     fs::remove_dir_all(&nodes.cluster.config(NodeId(lost)).data_dir).unwrap();
-    nodes.cluster.reconfigure(NodeId(lost), |config| config.join = true).unwrap();
     let empty = EngineNode::start(&nodes.cluster, NodeId(lost));
     nodes.nodes.insert(lost, empty);
 

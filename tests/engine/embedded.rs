@@ -1,7 +1,7 @@
 //! The engine and the node share one process.
 
 use plimsoll::client::ring::Attachment;
-use plimsoll::node::{AttachError, Node};
+use plimsoll::node::AttachError;
 use plimsoll::ring::RingSizes;
 use plimsoll::types::{Acks, Epoch, Term, Timestamp};
 use plimsoll::wire::attach::AttachRejection;
@@ -13,7 +13,7 @@ use crate::*;
 fn concurrent_submits_all_reach_the_log() {
     const RECORDS: u64 = 3000;
     let cluster = one_node("rings");
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     std::thread::scope(|scope| {
         for session in 1..=3 {
             let (attach_point, options) = (node.attach_point(), options(&cluster, session));
@@ -38,7 +38,7 @@ fn concurrent_submits_all_reach_the_log() {
 #[test]
 fn session_attaches_only_once_at_a_time() {
     let cluster = one_node("rings-twice");
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let attach_point = node.attach_point();
     let join = || Attachment::embedded(&attach_point, options(&cluster, 5));
     let mut first = join().unwrap();
@@ -79,7 +79,7 @@ fn session_attaches_only_once_at_a_time() {
 #[test]
 fn garbage_ends_only_its_own_attachment() {
     let cluster = one_node("rings-garbage");
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let attach_point = node.attach_point();
     let mut neighbour = Attachment::embedded(&attach_point, options(&cluster, 1)).unwrap();
     await_leader(&mut neighbour);

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use plimsoll::client::ring::{EngineStream, Replica};
+use plimsoll::client::ring::EngineStream;
 use plimsoll::client::{ClientOptions, Submit};
 use plimsoll::node::Node;
 
@@ -49,7 +49,7 @@ fn read_record(cluster: &mut Cluster, stream: &mut EngineStream) {
 
 /// Founds the cluster anew, and asserts that the stream does not attach to it.
 fn assert_new_history_is_refused(cluster: &mut Cluster, stream: &mut EngineStream) {
-    replace_data(cluster, |_| {});
+    replace_data(cluster, |config| Node::create_empty(config, false).unwrap());
     cluster.start_all().unwrap();
     wait_for("the refusal", || {
         let attached = stream.reattach();
@@ -75,15 +75,15 @@ fn stream_that_attaches_before_the_founding_learns_its_history() {
     assert_new_history_is_refused(&mut cluster, &mut stream);
 }
 
-/// Stops all nodes, and makes their data directories anew.
+/// Stops all nodes, empties their data directories, and founds a cluster on the first node.
 fn replace_data(cluster: &mut Cluster, fill: impl Fn(&Config)) {
     for node in cluster.ids() {
         if cluster.pid(node).is_some() {
             cluster.kill(node).unwrap();
         }
         let _ = std::fs::remove_dir_all(&cluster.config(node).data_dir);
-        fill(cluster.config(node));
     }
+    fill(cluster.config(NODE));
 }
 
 /// Returns a cluster of three nodes that have not started, and a backup of another cluster with one record.
@@ -98,7 +98,7 @@ fn with_backup(name: &str) -> (Cluster, PathBuf) {
     (cluster, backup)
 }
 
-/// Makes a cluster twice from the same data. A majority must find the id, and the last node must learn it.
+/// Makes a cluster twice from the same data. All nodes must learn each id.
 fn assert_each_attempt_has_its_founding(cluster: &mut Cluster, fill: impl Fn(&Config)) {
     let founding_of = |cluster: &Cluster, node| {
         wait_for_some("the founding", || {
@@ -110,10 +110,8 @@ fn assert_each_attempt_has_its_founding(cluster: &mut Cluster, fill: impl Fn(&Co
     let mut foundings = Vec::new();
     for _ in 0..2 {
         replace_data(cluster, &fill);
-        cluster.start(NODE).unwrap();
-        cluster.start(NodeId(2)).unwrap();
+        cluster.start_all().unwrap();
         let founding = founding_of(cluster, NODE);
-        cluster.start(NodeId(3)).unwrap();
         assert_eq!([2, 3].map(|node| founding_of(cluster, NodeId(node))), [founding; 2]);
         foundings.push(founding);
     }
@@ -129,7 +127,7 @@ fn each_restore_of_one_backup_has_its_own_founding() {
 }
 
 #[test]
-fn running_client_uses_no_node_of_a_repeated_restore_before_its_election() {
+fn running_client_uses_no_node_of_a_repeated_restore() {
     let (mut cluster, backup) = with_backup("history-running-client");
     let restore = |config: &Config| drop(Node::restore(&backup, config, false).unwrap());
     replace_data(&mut cluster, restore);
@@ -137,9 +135,11 @@ fn running_client_uses_no_node_of_a_repeated_restore_before_its_election() {
     let mut client = wait_for_some("a node", || Client::connect(cluster.client_options()).ok());
     wait_for("the founding", || client.status(NODE, SHARD, PATIENCE).is_ok() && client.founding(NODE).is_some());
     replace_data(&mut cluster, restore);
-    cluster.start(NODE).unwrap();
+    cluster.start_all().unwrap();
     wait_for("the refusal", || {
-        client.status(NODE, SHARD, Duration::from_secs(1)).unwrap_err().to_string().contains("has not joined founding")
+        let status = client.status(NODE, SHARD, Duration::from_secs(1));
+        assert!(!status.as_ref().is_ok_and(|status| status.leader.is_some()), "{status:?}");
+        status.is_err_and(|error| error.to_string().contains("this client has used founding"))
     });
 }
 
@@ -155,32 +155,23 @@ fn each_import_of_the_same_files_has_its_own_founding() {
 }
 
 #[test]
-fn readers_without_a_history_stay_with_their_data_directory() {
+fn readers_get_no_restored_record_before_the_members_have_joined() {
     let (mut cluster, backup) = with_backup("history-unknown");
-    let restore = |config: &Config| {
-        Node::restore(&backup, config, false).unwrap();
-    };
-    replace_data(&mut cluster, restore);
-    // One node of three has the restored records, but elects no leader.
+    replace_data(&mut cluster, |config| drop(Node::restore(&backup, config, false).unwrap()));
     cluster.start(NODE).unwrap();
-    let [first, second] = [8, 9].map(|session| {
-        wait_for_some("the node", || Attachment::connect(socket(&cluster), options(&cluster, session)).ok())
-    });
-    let mut stream = EngineStream::new(first);
-    let mut replica = Replica::new([second], 1 << 20);
+    let ring = wait_for_some("the node", || Attachment::connect(socket(&cluster), options(&cluster, 8)).ok());
+    let mut stream = EngineStream::new(ring);
     stream.follow(Index(1));
-    wait_for("the record", || {
+    let mut has_record = || {
         stream.poll(drop);
         stream.next_item().unwrap().is_some()
+    };
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("the founder's first commit", || {
+        assert!(!has_record());
+        cluster.log(NODE).contains("leads term") && client.status(NODE, SHARD, PATIENCE).is_ok()
     });
-    replica.checkpoint().unwrap().save().unwrap();
-    assert!(replica.resume().unwrap().is_some());
-
-    cluster.kill(NODE).unwrap();
-    cluster.start(NODE).unwrap();
-    wait_for("the same directory", || stream.reattach().is_ok() && replica.reattach().is_ok());
-
-    assert_new_history_is_refused(&mut cluster, &mut stream);
-    let error = replica.reattach().unwrap_err().to_string();
-    assert!(error.contains("data directory"), "{error}");
+    assert!(!has_record());
+    cluster.start_all().unwrap();
+    wait_for("the record", has_record);
 }

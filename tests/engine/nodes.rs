@@ -137,7 +137,7 @@ impl EmbeddedNodes {
 
     pub(crate) fn start_all(&mut self) {
         for (node, id) in self.nodes.iter_mut().zip(1..) {
-            node.get_or_insert_with(|| Node::start(self.cluster.config(NodeId(id)).clone()).unwrap());
+            node.get_or_insert_with(|| self.cluster.embed(NodeId(id)).unwrap());
         }
     }
 

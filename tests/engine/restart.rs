@@ -1,7 +1,6 @@
 //! Reports to an engine's thread after its node restarts: when the node accepts records, and how the epoch ended.
 
 use plimsoll::client::ring::{EngineStream, StreamEvent, StreamRole};
-use plimsoll::node::Node;
 use plimsoll::raft::Role;
 use plimsoll::types::Stamp;
 
@@ -86,7 +85,7 @@ fn restarted_leader_accepts_records_only_in_the_next_epoch() {
                 assert!(matches!(rejected, Err(RingError::Ended(_))), "{rejected:?}");
             }
         }
-        node = Node::start(cluster.config(NODE).clone()).unwrap();
+        node = cluster.embed(NODE).unwrap();
         for thread in &mut threads {
             (thread.is_detached, thread.roles) = (false, Vec::new());
             thread.stream.reattach().unwrap();

@@ -139,6 +139,7 @@ fn time_restores_the_records_that_the_backup_had_seen() {
     assert!(on(&restored, 2, &again).contains("follows another cluster"));
     lost.kill(NODE).unwrap();
     fs::remove_dir_all(&lost.config(NODE).data_dir).unwrap();
+    on(&lost, 0, "create");
     start(&mut lost);
     append(&lost, &"of another founding\n".repeat(20));
     assert!(on(&lost, 2, &again).contains("now belongs to founding"));
@@ -491,7 +492,7 @@ fn unprepared_node_gets_a_dry_run_and_no_restore() {
     let command =
         format!("restore {} --through {}", series.display(), Moment::Time(append_followed(&old, &series, "1")));
     let printed = on(&old, 0, &format!("{command} --dry-run"));
-    assert!(["has the id", "another name", "belongs to a node"].iter().all(|it| printed.contains(it)), "{printed}");
+    assert!(["has the id", "another name", "belongs to a cluster"].iter().all(|it| printed.contains(it)), "{printed}");
     let printed = on(&restore(&series, ""), 2, &command);
     assert!(printed.contains("needs an empty data_dir") && !printed.contains("has the id"), "{printed}");
 }

@@ -60,7 +60,7 @@ impl Engine {
             ..ClusterOptions::default()
         };
         let cluster = cluster(name, &shape);
-        let node = Node::start(cluster.config(NODE).clone()).unwrap();
+        let node = cluster.embed(NODE).unwrap();
         let attach_point = node.attach_point();
         let streams = attached.map(|shard| {
             let options = AttachOptions { shard, ..options(&cluster, 7) };

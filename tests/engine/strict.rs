@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use plimsoll::engine::{Engine, SafeRecord, SubmitFate, Takeover};
-use plimsoll::node::Node;
 use plimsoll::types::ClusterId;
 
 use crate::cluster;
@@ -130,7 +129,7 @@ fn takeover() {
 /// Returns whether a thread in strict mode has survived its submits.
 fn submit_in_strict_mode() -> bool {
     let cluster = with_streams("takeover-strict", ClusterOptions { nodes: 1, segment_mib: 8, ..Default::default() });
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let takeover = Takeover::new(node.takeover_options()).unwrap();
     takeover.start(NoTables).unwrap();
     let epoch = takeover.wait_until_leading(PATIENCE).unwrap();

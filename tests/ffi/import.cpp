@@ -1,10 +1,12 @@
-// Imports a database through the C ABI, and checks each kind of refusal.
+// Imports a database and creates a cluster through the C ABI, and checks each kind of refusal.
 //
-//   import CONFIG DATABASE CONFIG_WITHOUT_STREAMS
+//   import CONFIG DATABASE CONFIG_WITHOUT_STREAMS OTHER_CONFIG
 
 #include <plimsoll/plimsoll.hpp>
 
+#include <fstream>
 #include <iostream>
+#include <iterator>
 
 namespace {
 
@@ -16,7 +18,7 @@ void expect(plimsoll_status expected, plimsoll_status found) {
 }  // namespace
 
 int main(int argc, char **argv) try {
-    if (argc != 4) return 2;
+    if (argc != 5) return 2;
     const char *config = argv[1];
     const char *database = argv[2];
     uint64_t id = 0;
@@ -27,6 +29,14 @@ int main(int argc, char **argv) try {
     expect(PLIMSOLL_CHECKPOINT, plimsoll_node_import(config, "/nowhere/at/all", &id));
     if (plimsoll::Node::import_database(config, database) == 0) throw std::runtime_error("the database has no id");
     expect(PLIMSOLL_DATA_FOREIGN, plimsoll_node_import(config, database, &id));
+    expect(PLIMSOLL_DATA_FOREIGN, plimsoll_node_create(config, true));
+
+    expect(PLIMSOLL_NULL_ARGUMENT, plimsoll_node_create(nullptr, true));
+    expect(PLIMSOLL_NULL_ARGUMENT, plimsoll_node_create_text(nullptr, true));
+    expect(PLIMSOLL_CONFIG, plimsoll_node_create(argv[4], false));
+    std::ifstream file(argv[4]);
+    plimsoll::Node::create_from_text(std::string(std::istreambuf_iterator<char>(file), {}).c_str(), true);
+    expect(PLIMSOLL_DATA_FOREIGN, plimsoll_node_import(argv[4], database, &id));
     return 0;
 } catch (const std::exception &error) {
     std::cerr << error.what() << '\n';

@@ -71,6 +71,7 @@ fn each_founding_has_its_own_lasting_cluster_id() {
     assert_eq!(id_of(&cluster), first);
     cluster.kill(NodeId(1)).unwrap();
     std::fs::remove_dir_all(&cluster.config(NodeId(1)).data_dir).unwrap();
+    plimsoll::Node::create(cluster.config(NodeId(1)), false).unwrap();
     restart(&mut cluster);
     assert_ne!(id_of(&cluster), first);
 }

@@ -28,7 +28,7 @@ impl Engine {
 
     /// Starts node 1, and lets it lead the streams. All other nodes must run.
     pub(crate) fn start_in(cluster: Cluster) -> Engine {
-        let node = Node::start(cluster.config(NodeId(1)).clone()).unwrap();
+        let node = cluster.embed(NodeId(1)).unwrap();
         let (point, shards) = (node.attach_point(), [0, 1].map(ShardId));
         let streams =
             shards.map(|shard| Attachment::embedded(&point, AttachOptions::new(point.cluster(), shard, 7)).unwrap());

@@ -122,7 +122,6 @@ fn members_that_are_added_while_the_node_runs_become_brokers() {
     cluster.signal(first, Signal::HUP).unwrap();
     wait_for(&cluster, "the node loads the addresses", || cluster.log(first).find("loaded the addresses"));
     for node in [2, 3].map(NodeId) {
-        cluster.reconfigure(node, |config| config.join = true).unwrap();
         cluster.start(node).unwrap();
     }
     let set =

@@ -108,6 +108,9 @@ impl Kind {
     /// Creates the configurations for this content, under a cluster name. Starts no node.
     pub(crate) fn cluster(self, program: &Path, name: &str) -> Cluster {
         let mut cluster = Cluster::new(program, &cluster_dir("fixture"), &self.options()).unwrap();
+        if program != Path::new(env!("CARGO_BIN_EXE_plimsoll")) {
+            cluster.skip_create();
+        }
         for id in cluster.ids() {
             cluster.reconfigure(id, |config| self.adjust(config, name)).unwrap();
         }
@@ -118,6 +121,7 @@ impl Kind {
     pub(crate) fn unpack(self, program: &Path, archive: &Path, name: &str) -> Cluster {
         println!("{} as cluster {name}", archive.display());
         let cluster = self.cluster(program, name);
+        cluster.skip_create();
         // With this file, each node would take its directory for a copy, and need consent.
         let mut tar = Command::new("tar");
         output_of(tar.args(["--exclude=original", "-xzmof"]).arg(archive).current_dir(cluster.directory()));

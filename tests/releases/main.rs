@@ -25,7 +25,6 @@ use plimsoll::client::ring::{AttachOptions, Attachment, Replica};
 use plimsoll::config::DevicePaths;
 use plimsoll::local::Cluster;
 use plimsoll::log::verify::LogEnd;
-use plimsoll::node::Node;
 use plimsoll::node::verify::verify_directory;
 use plimsoll::types::{NodeId, ShardId};
 use toml::{Table, Value};
@@ -76,10 +75,10 @@ fn restore_with(kind: Kind, archive: &Path, arguments: &[&str]) -> Cluster {
     let restored = unpack(kind, archive, "restored");
     for id in restored.ids() {
         fs::remove_dir_all(&restored.config(id).data_dir).unwrap();
-        let mut restore = Command::new(PROGRAM);
-        restore.arg("restore").args(arguments).arg("--config").arg(restored.config_path(id));
-        output_of(restore.current_dir(restored.directory()));
     }
+    let mut restore = Command::new(PROGRAM);
+    restore.arg("restore").args(arguments).arg("--config").arg(restored.config_path(NODE));
+    output_of(restore.current_dir(restored.directory()));
     restored
 }
 
@@ -241,7 +240,7 @@ fn devices_open() {
 #[test]
 fn engines_resume_from_their_checkpoints() {
     check_each(Kind::Engine, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
-        let node = Node::start(cluster.config(NODE).clone()).unwrap();
+        let node = cluster.embed(NODE).unwrap();
         let options = AttachOptions::new(cluster.config(NODE).cluster_id(), ShardId(0), 9);
         let mut replica = Replica::new([Attachment::embedded(&node.attach_point(), options).unwrap()], 1 << 20);
         let checkpoint = replica.resume().unwrap().expect("the node has a checkpoint");
@@ -268,7 +267,7 @@ fn takeovers_continue_from_the_checkpoints_and_logs_of_earlier_takeovers() {
     for release in ["89933f13", "ac8ca3c9", "a50add3c"] {
         let archive = Kind::Engine.archive(release);
         for cluster in [unpack(Kind::Engine, &archive, "fixture"), restore(Kind::Engine, &archive)] {
-            let node = Node::start(cluster.config(NODE).clone()).unwrap();
+            let node = cluster.embed(NODE).unwrap();
             let loaded = continue_bank(node.takeover_options());
             assert!((1..TRANSACTIONS).contains(&loaded), "the checkpoint has {loaded} transactions");
         }

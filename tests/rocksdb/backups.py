@@ -77,8 +77,13 @@ def check_restore(copies, stamp, digest):
     for node in example.NODES:
         config = cluster.directory / f"node{node}.toml"
         config.write_text(config.read_text().replace('"bank"', '"restored"'))
-        restore = ["restore", copies[node % len(copies)], "--config", config, "--through", "{}/{}".format(*stamp)]
-        subprocess.run([arguments.plimsoll, *restore], check=True, stdout=subprocess.DEVNULL)
+    moments = set()
+    restore = ["--config", config, "--through", "{}/{}".format(*stamp)]
+    for copy in copies:
+        planned = subprocess.check_output([arguments.plimsoll, "restore", copy, "--dry-run", *restore], text=True)
+        moments.add(planned.splitlines()[0])
+    assert len(moments) == 1, moments
+    subprocess.run([arguments.plimsoll, "restore", random.choice(copies), *restore], check=True, stdout=subprocess.DEVNULL)
     for node in example.NODES:
         cluster.start(node)
     cluster.wait("a leader", lambda: any("rocksdb: leads" in it.log.read_text() for it in cluster.running.values()))
@@ -98,6 +103,7 @@ def kill_all():
 try:
     os.environ["BANK_DIGEST_EVERY"] = str(random.randrange(150, 250))
     lost = new_cluster(LOAD)
+    lost.create()
     copies = run_with_kills(lost)
     kill_all()
     logs = "".join(path.read_text() for path in lost.directory.glob("start*.log"))

@@ -25,15 +25,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let config = crate::places::load_node(arguments.config.as_deref())?;
     let imported = Node::import(&arguments.directory, &config, arguments.format).map_err(CommandError::new)?;
     print_line(&format!(
-        "imported database {:016x} ({} {}, {} MiB) in {:.1?} to {}. Start node {} when all nodes of the cluster have \
-         imported a database with this id",
+        "imported database {:016x} ({} {}, {} MiB) in {:.1?} to {}\n{}",
         imported.id,
         imported.files,
         if imported.files == 1 { "file" } else { "files" },
         imported.bytes >> 20,
         begun.elapsed(),
         config.data_dir.display(),
-        config.node
+        crate::create::next_step(&config)
     ));
     Ok(CommandResult::Passed)
 }

@@ -72,12 +72,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&format!("{}: for {host}", shell_word(&directory.join(format!("node{id}")))));
     }
     let [client, authority] = ["client", "authority"].map(|folder| shell_word(&directory.join(folder)));
+    let (empty, instead) = match arguments.engine {
+        true => (" --empty", " (`plimsoll import` keeps an existing database instead)"),
+        false => ("", ""),
+    };
     print_line(&format!(
         "{client}: client.toml appends and reads, operator.toml changes members\n\
          {authority}: signs and renews certificates with `plimsoll cert`. Keep it off the nodes\n\n\
          On each machine, copy the files of its folder to /etc/plimsoll, and run:\n  \
-         chown -R plimsoll /etc/plimsoll && systemctl enable --now plimsoll\n\
-         Without systemd, run this in the folder:\n  plimsoll node --config node.toml\n\
+         chown -R plimsoll /etc/plimsoll\n\
+         On one machine only, create the cluster{instead}:\n  \
+         runuser -u plimsoll -- plimsoll create{empty} --config /etc/plimsoll/node.toml\n\
+         Start the node on each machine:\n  systemctl enable --now plimsoll\n\
+         Without systemd, run these in the folders instead, the first in one folder only:\n  \
+         plimsoll create{empty} --config node.toml\n  plimsoll node --config node.toml\n\
          Then, on any machine:\n  plimsoll status --config {client}/client.toml"
     ));
     if let Some(socket) = &layout.engine_socket {

@@ -73,6 +73,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     }
     if !node_file(&directory, 1).exists() {
         new_layout(arguments)?.write(&directory)?;
+        let founder = Config::load(&node_file(&directory, 1)).map_err(CommandError::new)?;
+        plimsoll::Node::create_empty(&founder, false).map_err(CommandError::new)?;
     }
     let nodes = (1..=NODES).map(|id| LocalNode::load(node_file(&directory, id.into())));
     let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;

@@ -12,6 +12,7 @@ mod charter;
 mod checkpoint;
 mod common;
 mod config;
+mod create;
 mod demo;
 mod doctor;
 mod examples;
@@ -63,6 +64,10 @@ enum Command {
     Local(local::Arguments),
     /// Run a node
     Node(node::Arguments),
+    /// Begin a new cluster without records
+    ///
+    /// Run it once, on one node, before that node starts. The other nodes join with empty data directories.
+    Create(create::Arguments),
     /// Append records from a file or standard input
     Append(append::Arguments),
     /// Read the committed records of a shard, or an engine's safe transactions.
@@ -106,13 +111,13 @@ enum Command {
     AcceptLoss(accept_loss::Arguments),
     /// Copy the entries and the engine's newest checkpoint from a running or a stopped node, or verify such a copy
     Backup(backup::BackupArguments),
-    /// Make the data directory of a new cluster's node from a backup
+    /// Begin a new cluster with a backup
     ///
-    /// Restore all nodes of the new cluster before you start the first one.
+    /// Run it on one node, before that node starts. The other nodes get the data over the network.
     Restore(backup::RestoreArguments),
-    /// Make the data directory of a new cluster's node from an engine's existing database
+    /// Begin a new cluster with an engine's existing database
     ///
-    /// Import the same files on all nodes of the new cluster before you start the first one.
+    /// Run it on one node, before that node starts. The other nodes fetch the files.
     Import(import::Arguments),
     /// Read and write a replicated key-value store
     #[command(subcommand)]
@@ -179,6 +184,7 @@ fn main() -> ExitCode {
         Command::AcceptLoss(arguments) => accept_loss::run(&arguments),
         Command::Backup(arguments) => backup::back_up(&arguments),
         Command::Restore(arguments) => backup::restore(&arguments),
+        Command::Create(arguments) => create::run(&arguments),
         Command::Import(arguments) => import::run(&arguments),
         Command::Kv(command) => kv::run(&command),
         Command::Demo(arguments) => demo::run(&arguments),

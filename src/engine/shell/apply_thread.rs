@@ -110,8 +110,8 @@ impl<E: Engine> ApplyThread<'_, E> {
         if let Some(error) = &self.loader.unreadable {
             self.retries.report(format_args!("begins without a checkpoint that it cannot read: {error}"));
         }
-        // A cluster that began from a database has no empty tables. `follow` then waits for a checkpoint.
-        if found == FoundOrigin::Beginning && (!options.checkpoints || self.may_begin_empty()?) {
+        // Only a cluster that was created empty has a first entry. Otherwise `follow` waits for a checkpoint.
+        if found == FoundOrigin::Beginning && self.may_begin_empty()? {
             if options.checkpoints && !self.applier.is_ahead() {
                 self.loader.announce_empty_tables();
             }

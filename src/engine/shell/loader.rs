@@ -57,7 +57,7 @@ impl Loader {
     pub(super) fn announce_empty_tables(&self) {
         let what = "the engine begins with empty tables, and applies the whole log";
         if self.refused.is_empty() {
-            log(Level::Info, format_args!("{what}; tables from before the cluster need `plimsoll import`"));
+            log(Level::Info, format_args!("{what}"));
         } else {
             log(Level::Warning, format_args!("{what}; its `load` must discard what the failed call has loaded"));
         }

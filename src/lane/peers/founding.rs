@@ -1,18 +1,20 @@
 //! Finds the id of the cluster's founding: `identity/founding.rs` explains its use.
 //!
-//! All nodes of a cluster must arrive at the same id. There are three sources:
+//! A founder completes its id once all first members are connected. A node without an id asks its peers once per
+//! heartbeat, and takes theirs. Until both ends of a connection have the same id, it carries only these notes.
+//!
+//! A cluster that was founded by its first election has two further sources:
 //! 1. The first entry of shard 0 carries a random number of its leader. It is the id once it has committed. A
 //!    restored cluster uses the first entry after the restored entries, and takes only half of its id from there.
-//! 2. A node without an id asks its peers once per heartbeat, and takes theirs. It may never get that entry.
-//! 3. A cluster of an earlier release has no such number. The leader of shard 0 draws one after every other voter has
+//! 2. A cluster of an earlier release has no such number. The leader of shard 0 draws one after every other voter has
 //!    stated, in the leader's term, that it has none. No earlier leader can draw another one afterwards. A leader
 //!    that cannot tell whether its first entry has a number awaits every configured peer, because any may have a copy.
 //!
-//! None of this runs once the node has an id and entries.
+//! None of this runs once the node has an id and entries, and all its peers have shown the same id.
 
 use alloc::vec::Vec;
 
-use crate::identity::{FoundingState, RestoredStart};
+use crate::identity::{FoundingStage, RestoredStart};
 use crate::io::PeerTransport;
 use crate::lane::Platform;
 use crate::lane::context::Context;
@@ -24,7 +26,7 @@ use crate::log::OVERDUE_TICKS;
 use crate::raft::{Message, Raft, Role};
 use crate::types::{FoundingId, Index, NodeId, NodeSet, ShardId, Term};
 use crate::wire::client::encode_founding;
-use crate::wire::founding::FoundingNote;
+use crate::wire::founding::{FoundingNote, Origin};
 
 /// A lane's part in finding the id.
 #[derive(Default)]
@@ -33,6 +35,8 @@ pub(crate) struct FoundingSearch {
     is_done: bool,
     /// Peers that wait for the id.
     askers: NodeSet,
+    /// Peers whose messages the lane drops, because one end of their connection may belong to another founding.
+    unproven: NodeSet,
     /// The peers that have stated in this term that their logs name no founding.
     unnamed: (Term, NodeSet),
     /// The peers that have stated that in any term. A node that is no member does not follow the terms.
@@ -42,15 +46,36 @@ pub(crate) struct FoundingSearch {
 }
 
 impl FoundingSearch {
+    pub(super) fn unproven(&self) -> NodeSet {
+        self.unproven
+    }
+
+    /// Finds out anew whether the lane may process a peer's messages, and returns that.
+    #[cold]
+    pub(super) fn review<P: Platform>(&mut self, cx: &mut Context<P>, peer: NodeId) -> bool {
+        let is_proven = cx.with_founding(|state| state.is_proven(peer));
+        self.unproven = self.unproven.without(peer);
+        if !is_proven {
+            self.unproven.insert(peer);
+        }
+        is_proven
+    }
+
     /// Looks for the id, and passes it to the peers and clients that wait for it. Called once per heartbeat, and after
     /// the first commit.
     #[cold]
     pub(crate) fn advance<P: Platform>(&mut self, shards: &[Shard], cx: &mut Context<P>, link: &mut P::PeerTransport) {
-        if self.is_done && self.askers.is_empty() {
+        let unproven = self.unproven.intersection(cx.connected_peers.connected());
+        if self.is_done && self.askers.union(unproven).is_empty() {
             return;
         }
         let first = shards.first().filter(|shard| shard.id == ShardId(0));
-        let entry = first.filter(|_| self.known.is_none()).map_or(FirstEntry::Pending, |it| first_entry(&it.raft, cx));
+        let stage = cx.with_founding(|state| state.stage);
+        if let Some(first) = first.filter(|_| stage == FoundingStage::Inviting) {
+            complete_id(&first.raft, cx);
+        }
+        let searched = first.filter(|_| self.known.is_none() && stage != FoundingStage::Inviting);
+        let entry = searched.map_or(FirstEntry::Pending, |it| first_entry(&it.raft, cx));
         let found = match entry {
             FirstEntry::Names(founding) => Some(founding),
             FirstEntry::Unknown if !cx.options.peers.iter().all(|peer| self.ever_unnamed.contains(*peer)) => None,
@@ -72,10 +97,16 @@ impl FoundingSearch {
         self.is_done = origin.founding.is_some() && has_entries;
         if let Some(first) = first {
             let is_unnamed = origin.founding.is_none() && matches!(entry, FirstEntry::Unnamed | FirstEntry::Unknown);
-            let frame = FoundingNote { origin, unnamed_in: is_unnamed.then(|| first.raft.term()) }.encode();
+            // An empty directory follows no leader yet, so it answers in the term in which it was asked.
+            let term = if stage == FoundingStage::Waiting { self.unnamed.0 } else { first.raft.term() };
+            let frame = FoundingNote { origin, unnamed_in: is_unnamed.then_some(term) }.encode();
             for peer in if is_new { cx.connected_peers.met() } else { askers }.iter() {
                 // A peer that lacks the id asks again.
                 let _ = link.send(peer, &[&frame]);
+            }
+            let question = FoundingNote { origin: Origin { founding: None, ..origin }, unnamed_in: None }.encode();
+            for peer in unproven.iter().filter(|_| !is_new) {
+                let _ = link.send(peer, &[&question]);
             }
         }
         if let Some(founding) = origin.founding {
@@ -87,13 +118,7 @@ impl FoundingSearch {
 
     #[cold]
     pub(crate) fn on_note<P: Platform>(&mut self, cx: &mut Context<P>, from: NodeId, note: FoundingNote) {
-        cx.with_founding(|state: &mut FoundingState| {
-            if state.review(from, note.origin, Ok(())).is_ok()
-                && let Some(founding) = note.origin.founding
-            {
-                state.adopt(founding);
-            }
-        });
+        cx.with_founding(|state| state.on_note(from, note.origin));
         if note.origin.founding.is_none() {
             self.askers.insert(from);
         }
@@ -147,6 +172,15 @@ pub(crate) fn hold_back_only_voter<P: Platform>(shards: &mut [Shard], at: usize,
     let is_alone = shards[at].raft.members().is_only_elector(cx.options.node) && !cx.options.peers.is_empty();
     if is_alone && !has_entries(shards) && !cx.host_mut().allows_founding() {
         shards[at].raft.abstain_until(cx.now.plus(cx.options.heartbeat));
+    }
+}
+
+/// As founder, draws the lower half of the id once all first members are connected.
+fn complete_id<P: Platform>(raft: &Raft, cx: &mut Context<P>) {
+    let others = raft.members().all().without(cx.options.node);
+    let absent = others.difference(cx.connected_peers.connected());
+    if let Some(random) = FoundingId::new(draw(cx.options.seed, raft.term())).filter(|_| absent.is_empty()) {
+        cx.with_founding(|state| state.complete(others, random));
     }
 }
 

@@ -49,19 +49,16 @@ impl Peers {
     pub(crate) fn on_event<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, event: PeerEvent<'_>) {
         match event {
             PeerEvent::Up(peer) => {
-                cx.connected_peers.has_new_peers = true;
-                if let Some(window) = cx.outbox.window(peer) {
-                    window.restart(cx.now);
+                self.founding.review(cx, peer);
+                self.on_connected(shards, cx, peer);
+            }
+            PeerEvent::Frame { from, bytes } if self.founding.unproven().contains(from) => {
+                if let Ok(note) = FoundingNote::decode(bytes) {
+                    self.founding.on_note(cx, from, note);
+                    self.admit(shards, cx, from);
+                } else if self.admit(shards, cx, from) {
+                    self.on_event(shards, cx, event);
                 }
-                cx.connected_peers.insert(peer, cx.host().tag_of(peer));
-                for shard in &mut *shards {
-                    shard.keeper.forget(peer);
-                }
-                heartbeats::on_connected(shards, cx);
-                catch_up::on_contact(cx, peer, true);
-                engines::on_link(cx, peer, true);
-                self.level.on_link(peer);
-                self.repairs.surveys.on_connected(cx);
             }
             PeerEvent::Down { peer, by_peer } => {
                 cx.connected_peers.remove(peer);
@@ -93,6 +90,47 @@ impl Peers {
                 Err(malformed) => self.on_other_frame(shards, cx, from, bytes, &malformed),
             },
         }
+    }
+
+    fn on_connected<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, peer: NodeId) {
+        cx.connected_peers.has_new_peers = true;
+        if let Some(window) = cx.outbox.window(peer) {
+            window.restart(cx.now);
+        }
+        cx.connected_peers.insert(peer, cx.host().tag_of(peer));
+        for shard in &mut *shards {
+            shard.keeper.forget(peer);
+        }
+        heartbeats::on_connected(shards, cx);
+        catch_up::on_contact(cx, peer, true);
+        engines::on_link(cx, peer, true);
+        self.level.on_link(peer);
+        self.repairs.surveys.on_connected(cx);
+    }
+
+    /// Begins to process a peer's messages if it has proved its founding. Returns whether it has. Frames were dropped
+    /// until then, so the connection counts as new.
+    #[cold]
+    fn admit<P: Platform>(&mut self, shards: &mut [Shard], cx: &mut Context<P>, peer: NodeId) -> bool {
+        let is_proven = self.founding.review(cx, peer);
+        if is_proven {
+            self.on_connected(shards, cx, peer);
+        }
+        is_proven
+    }
+
+    /// Advances the founding and the level. Called once per heartbeat.
+    pub(crate) fn advance<P: Platform>(
+        &mut self,
+        shards: &mut [Shard],
+        cx: &mut Context<P>,
+        link: &mut P::PeerTransport,
+    ) {
+        for peer in self.founding.unproven().intersection(cx.connected_peers.connected()).iter() {
+            self.admit(shards, cx, peer);
+        }
+        self.founding.advance(shards, cx, link);
+        self.level.advance(shards, cx, link);
     }
 
     fn on_message<P: Platform>(

@@ -236,6 +236,7 @@ impl Surveys {
         let waiting = shards.iter().filter(|shard| shard.recovery.is_recovering() || is_stuck(shard));
         let stopped = waiting.clone().filter(|shard| shard.recovery.loss().exists()).count();
         let count = waiting.clone().count();
+        let Some(first) = waiting.clone().next().map(|shard| shard.id) else { return };
         let silent: NodeSet = waiting.flat_map(|shard| shard.recovery.awaited().iter()).collect();
         if !silent.is_empty() {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
@@ -248,12 +249,13 @@ impl Surveys {
                 "{stopped} shards may have lost their newest records, and stay out of their groups until `plimsoll \
                  accept-loss` accepts that"
             )));
-        } else if count > 0 {
+        } else {
             cx.observer.log_repair(&RepairNote::Waiting(format!(
-                "{count} shards stay out of their groups: the answers of the other nodes do not tell which entries the \
-                 log has lost, or the log is full. If this lasts, stop this node and save its records with `plimsoll \
-                 backup`. If the shards have leaders, start it with an empty data directory and `join = true`, and run \
-                 `plimsoll members replace`. Otherwise restore the best disk"
+                "{count} shards, from shard {first} on, stay out of their groups: the answers of the other nodes do not \
+                 tell which entries the log has lost, or the log is full. If this lasts, stop this node and save its \
+                 records with `plimsoll backup --from`. If all shards have leaders, and `plimsoll status` calls no other \
+                 node `recovering`, start this node with an empty data directory, and run \
+                 `plimsoll members replace`. Otherwise back up each disk, and restore the newest backup"
             )));
         }
     }

@@ -19,7 +19,7 @@ impl Shard {
         cx: &mut Context<P>,
         change: Option<MemberChange>,
     ) -> Result<ChangeStatus, Outcome> {
-        self.members()?;
+        self.members(cx)?;
         let refusal = match change {
             Some(change) => self.begin_change(cx, change)?,
             None => None,
@@ -68,6 +68,9 @@ impl Shard {
         if cx.drain.has_started() {
             return Err(Outcome::Stopping);
         }
+        if self.is_second_founding(cx) {
+            return Err(Outcome::NotLeader { leader: None });
+        }
         let known = NodeSet::from_iter(cx.options.peers.iter().copied().chain([cx.options.node]));
         if let MemberChange::Set { voters, learners } = change
             && !voters.union(learners).difference(known).is_empty()
@@ -86,15 +89,24 @@ impl Shard {
     }
 
     /// Returns the shard's members, or a rejection if this node does not lead.
-    pub(crate) fn members(&self) -> Result<ShardMembers, Outcome> {
+    pub(crate) fn members<P: Platform>(&self, cx: &Context<P>) -> Result<ShardMembers, Outcome> {
         if self.raft.role() != Role::Leader {
             return Err(Outcome::NotLeader { leader: self.raft.leader() });
+        }
+        if self.is_second_founding(cx) {
+            return Err(Outcome::NotLeader { leader: None });
         }
         let members = self.raft.members();
         let &Members { voters, outgoing, target, .. } = members;
         let learners = members.learners.difference(members.replacing());
         let is_settled = self.raft.are_members_settled();
         Ok(ShardMembers { shard: self.id, voters, outgoing, target, learners, is_settled })
+    }
+
+    /// Returns whether the shard awaits first members, although a peer runs another founding. An operator's command
+    /// may mean that other cluster.
+    pub(super) fn is_second_founding<P: Platform>(&self, cx: &Context<P>) -> bool {
+        self.raft.members().is_founding() && cx.host().has_rival()
     }
 
     /// As leader, takes the next step of a change. Called at each tick.

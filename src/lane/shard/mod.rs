@@ -205,7 +205,7 @@ impl Shard {
     pub(super) fn append_rejection<P: Platform>(&self, cx: &Context<P>) -> Option<Outcome> {
         if cx.drain.has_started() {
             Some(Outcome::Stopping)
-        } else if let Err(error) = self.raft.can_propose() {
+        } else if let Err(error) = self.raft.can_take_records() {
             Some(outcome_of(error))
         } else if self.pending_submits() >= SUBMITS_PENDING_MAX {
             Some(Outcome::Busy(BusyReason::Submits))
@@ -477,6 +477,16 @@ impl Shard {
             durable: self.pending.durable(),
             elections: self.elections,
             log_used_permille: cx.log_used_permille(self.id, self.is_left_to_engine(cx)),
+        }
+    }
+
+    /// Returns the status for clients. They see no leader while the shard awaits its first members.
+    pub(super) fn public_status<P: Platform>(&self, cx: &Context<P>) -> ShardStatus {
+        let status = self.status(cx);
+        if self.raft.members().is_founding() {
+            ShardStatus { role: Role::Follower, leader: None, ..status }
+        } else {
+            status
         }
     }
 }

@@ -36,13 +36,7 @@ impl Shard {
         };
         let fallback = cx.host().fallback();
         report.note_fallback(fallback.preferred, fallback.peers.intersection(members.all()));
-        for node in members.all().iter() {
-            let is_own = node == cx.options.node;
-            let tag = if is_own { Some(cx.options.store_tag) } else { cx.connected_peers.store_tag(node) };
-            if tag.is_some_and(|tag| tag != members.stores.of(node)) {
-                report.strangers.insert(node);
-            }
-        }
+        self.report_members(cx, &mut report);
         for (node, _, fitness) in raft.followers() {
             for (set, belongs) in [
                 (&mut report.heard, connected.contains(node) && raft.is_peer_alive(node, cx.now)),
@@ -79,9 +73,24 @@ impl Shard {
         report.note(Symptom::ServesKafka, cx.is_reserved(self.id));
         report.gateway = self.gateway_report;
         report.note(Symptom::EntriesLost, raft.lost_commit().is_some());
-        report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
         report.note(Symptom::CommitStalled, samples.is_stalled(raft));
         report
+    }
+
+    /// Adds the members with other data directories, and the state of a change or a founding.
+    fn report_members<P: Platform>(&self, cx: &Context<P>, report: &mut HealthReport) {
+        let members = self.raft.members();
+        for node in members.all().iter() {
+            let is_own = node == cx.options.node;
+            let tag = if is_own { Some(cx.options.store_tag) } else { cx.connected_peers.store_tag(node) };
+            if tag.is_some_and(|tag| tag != members.stores.of(node)) {
+                report.strangers.insert(node);
+            }
+        }
+        report.note(Symptom::Changing, members.is_changing() || !members.replacing().is_empty());
+        report.note(Symptom::Founding, members.is_founding());
+        report.note(Symptom::SecondFounding, self.is_second_founding(cx));
+        report.note(Symptom::AwaitsCluster, cx.host().awaits_cluster());
     }
 }
 

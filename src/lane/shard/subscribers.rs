@@ -56,7 +56,7 @@ impl Subscribers {
             leader: raft.leader(),
             epoch: Epoch(0),
             open: false,
-            takes_records: raft.can_propose().is_ok() && !cx.drain.has_started(),
+            takes_records: raft.can_take_records().is_ok() && !cx.drain.has_started(),
             closing: false,
             release_due: is_release_due(cx, shard, raft),
             watermark: Stamp::ZERO,

@@ -47,7 +47,10 @@ impl Watchers {
 
     /// Returns whether this is a leader's first commit. Its log then shows what became of the clients' earlier submits.
     pub(super) fn is_due(&self, raft: &Raft) -> bool {
-        self.announced != raft.term() && raft.role() == Role::Leader && raft.term_at(raft.commit()) == Some(raft.term())
+        self.announced != raft.term()
+            && raft.role() == Role::Leader
+            && raft.term_at(raft.commit()) == Some(raft.term())
+            && !raft.members().is_founding()
     }
 
     /// Answers the waiting clients with the status of a new leader.

@@ -5,8 +5,9 @@ use super::*;
 use crate::identity::FoundingState;
 use crate::types::ClusterLevel::{self, Last, Own};
 use crate::types::NodeSet;
+use crate::types::StoreId;
 use crate::wire::client::{LeaseReport, LeaseRequest, Symptom};
-use crate::wire::hello::Versions;
+use crate::wire::hello::{Extensions, Versions};
 
 fn change(trio: &mut Trio, node: usize, change: impl FnMut(&mut FoundingState)) {
     trio.lanes[node].context.with_founding(change);
@@ -64,14 +65,14 @@ fn agreement_of_a_peer_ends_with_its_connection() {
 #[test]
 fn peer_of_the_last_release_gets_no_note_and_keeps_the_level_until_it_is_upgraded() {
     let mut trio = Trio::held_by(0);
-    let earlier = Versions { wire_max: Last as u8, ..Versions::OWN };
-    change(&mut trio, 0, |state| state.connected(NodeId(3), earlier));
+    let earlier = Extensions { versions: Versions { wire_max: Last as u8, ..Versions::OWN }, ..Extensions::CLIENT };
+    change(&mut trio, 0, |state| state.connected(NodeId(3), StoreId(2), earlier));
     change(&mut trio, 0, |state| state.saved.level.is_held = false);
     trio.arrivals.clear();
     assert_eq!(levels_after_a_while(&mut trio), [Last; 3]);
     let notes_to = |to: usize| trio.arrivals.iter().any(|it| it.from == 0 && it.to == to && it.is_level_note);
     assert!(notes_to(1) && !notes_to(2));
-    change(&mut trio, 0, |state| state.connected(NodeId(3), Versions::OWN));
+    change(&mut trio, 0, |state| state.connected(NodeId(3), StoreId(2), Extensions::CLIENT));
     assert_eq!(levels_after_a_while(&mut trio), [Own; 3]);
 }
 

@@ -107,6 +107,20 @@ fn node_without_a_journal_waits_until_a_peer_has_its_lost_entry() {
 }
 
 #[test]
+fn suspended_shard_does_not_answer_a_read_as_empty() {
+    let mut trio = trio_with_records();
+    trio.isolate(0);
+    restart_with(&mut trio, 0, lose_first_record);
+    trio.take_replies();
+    trio.request(&Request::Read { request: 9, shard: SHARD, from: Index(3), bytes_max: 4096, wait: false }, &[]);
+    trio.run_for(TIMEOUT);
+    assert!(trio.lanes[0].is_suspended(SHARD));
+    let damaged = Reply::Outcome { request: 9, outcome: Outcome::Busy(BusyReason::Damaged) };
+    let replies = trio.take_replies();
+    assert!(replies.iter().any(|frame| decode_replies(frame).unwrap().any(|reply| reply == damaged)));
+}
+
+#[test]
 fn shard_whose_nodes_have_all_lost_a_committed_entry_serves_with_its_journals() {
     let mut trio = trio_with_records();
     for node in 0..3 {

@@ -172,17 +172,26 @@ fn stream_whose_survey_nobody_answers_counts_as_a_stuck_scan() {
     assert!(table.has_stuck_scan());
 }
 
-/// Starts three nodes whose logs have lost everything. Returns the term in which they elect a leader.
+/// Starts three nodes whose logs have lost everything, and accepts that. Returns the term in which they elect a leader.
+#[cfg(feature = "node")]
 fn term_after_loss_of_all_votes(incarnations: [u32; 3]) -> Term {
     let mut trio = Trio::open(1, |node, host| {
         host.incarnation = incarnations[node];
         log::ClosingMark { incarnation: 1, sequence: 100 }
     });
     assert!(trio.lanes.iter().all(|lane| lane.is_suspended(ShardId(0))));
-    trio.run_until(100 * TIMEOUT, |trio| (0..3).any(|node| trio.leads_all(node)));
+    trio.run_until(100 * TIMEOUT, |trio| {
+        for lane in &mut trio.lanes {
+            if let Some(loss) = lane.loss(ShardId(0)) {
+                lane.accept_loss(ShardId(0), loss.name);
+            }
+        }
+        (0..3).any(|node| trio.leads_all(node))
+    });
     (0..3).flat_map(|node| trio.statuses(node)).map(|status| status.term).max().unwrap()
 }
 
+#[cfg(feature = "node")]
 #[test]
 fn term_does_not_return_after_all_disks_have_lost_it() {
     for incarnations in [[1, 1, 1], [1, 2, 90], [90, 2, 1]] {

@@ -150,11 +150,13 @@ impl Trio {
         self.turn();
     }
 
-    /// Starts a follower again after a crash, from this disk. It keeps a journal if the disk has one.
+    /// Starts a node again after a crash, from this disk. It keeps a journal if the disk has one.
     #[cfg(feature = "node")]
     pub(super) fn restart(&mut self, node: usize, disk: MemDisk) {
         let prepare = |_, _: &mut FixedHost| log::ClosingMark::default();
-        self.lanes[node] = open((node, disk), self.shards, prepare, MockClientTransport::default(), &self.clock);
+        let clients = if node == 0 { self.clients.clone() } else { MockClientTransport::default() };
+        clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
+        self.lanes[node] = open((node, disk), self.shards, prepare, clients, &self.clock);
         for peer in (0..3).filter(|peer| *peer != node) {
             self.lanes[peer].link_mut().connecting.push(id(node));
         }

@@ -488,7 +488,7 @@ impl TcpClientTransport {
     }
 
     pub(super) fn welcome(&self, hello: &Hello) -> Welcome {
-        let origin = self.registry.origin();
+        let origin = self.registry.origin_for_clients();
         // A client of an earlier wire version would keep a provisional id, and refuse the whole id later.
         let is_earlier = hello.extensions.versions.wire_max < PROVISIONAL_SINCE;
         self.identity.welcome().stating(if is_earlier && origin.rival.is_none() { origin.settled() } else { origin })

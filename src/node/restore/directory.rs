@@ -1,4 +1,4 @@
-//! A data directory that is being made from a backup, or from an imported database.
+//! A data directory in which a command founds a cluster: `create`, `restore` or `import`.
 //!
 //! The file `restoring` marks it until it has its identity. No node starts on a marked directory. The marker names a
 //! cluster only while the directory may hold files that a restore wrote for it. The next restore deletes these files,
@@ -9,15 +9,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::checkpoint::{Checkpoint, CheckpointStore};
-use crate::config::{Config, lane_directory};
+use crate::config::{Config, ConfigError, MemberRole, invalid, lane_directory};
 use crate::limits::LANES_MAX;
 use crate::node::error::StartError;
-use crate::node::store::founding;
-use crate::node::store::identity::{self, COMPLETE, RESTORING};
-use crate::node::store::{charters, closing, doubts};
+use crate::node::store::empty::{self, RESTORING};
+use crate::node::store::identity::{self, COMPLETE};
+use crate::node::store::{charters, closing, doubts, founding, journal, migration, original};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
-use crate::types::{ClusterId, Index, LaneId, StoreId};
+use crate::types::{ClusterId, LaneId, StoreId};
 
 /// Directory of the checkpoint while it is copied.
 pub(super) const UNFINISHED_CHECKPOINT: &str = "restored.unfinished";
@@ -36,14 +36,21 @@ pub(super) struct RestoredDirectory {
 impl RestoredDirectory {
     /// Marks and clears the data directory for the first write. It must pass [`check_vacant`].
     pub(super) fn begin(config: &Config) -> Result<RestoredDirectory, StartError> {
-        let lock = mark(config)?;
         check_vacant(config)?;
+        empty::create(config)?;
         let path = config.data_dir.clone();
+        let lock = identity::lock(&path)?;
+        // Another command may have finished meanwhile, or a waiting node may have joined.
+        check_vacant(config)?;
         let earlier = read_marker(&path.join(RESTORING));
-        let store = earlier.map_or_else(|| identity::new_store(false), |(store, _)| store);
+        let waiting = identity::inspect(config)?.store.map(StoreId::untagged);
+        let store = earlier.map(|(store, _)| store).or(waiting).unwrap_or_else(empty::first_store);
         let checkpoints = CheckpointStore::new(config.checkpoints());
         let directory = RestoredDirectory { path, checkpoints, store, _lock: lock };
         let failed = |action, error| StartError::data_dir(&config.data_dir, action, error);
+        if earlier.is_none() {
+            directory.write_marker(NO_CLUSTER).map_err(|error| failed("cannot write there", error))?;
+        }
         directory.clear().map_err(|error| failed("cannot delete the remains of an earlier restore", error))?;
         directory.write_marker(config.cluster_id()).map_err(|error| failed("cannot write there", error))?;
         Ok(directory)
@@ -59,50 +66,55 @@ impl RestoredDirectory {
         durable_file::replace(&self.path.join(RESTORING), text.as_bytes())
     }
 
-    /// Deletes everything that a restore has written, except the marker.
+    /// Deletes everything that a founding or a waiting node has written, except the marker.
     fn clear(&self) -> io::Result<()> {
         let mut remains = vec![self.checkpoints.directory().join(UNFINISHED_CHECKPOINT)];
         remains.extend(self.checkpoints.unfinished()?);
         remains.extend((0..LANES_MAX).map(|lane| lane_directory(&self.path, LaneId(lane))));
         remains.extend(self.checkpoints.finished()?.into_iter().filter(|path| is_restored(&self.path, path)));
-        let files = [COMPLETE, founding::FILE, founding::RESTORED_FILE, charters::RESTORED_FILE]
-            .map(|name| self.path.join(name));
-        let marks =
-            (0..LANES_MAX).flat_map(|lane| [closing::file, doubts::file].map(|of| of(&self.path, LaneId(lane))));
-        for path in marks.chain(files).filter(|path| path.exists()) {
+        // The identity goes first. Without the other files, it would not show that its node has only waited.
+        let identity = migration::identity_file(&self.path);
+        let files =
+            [founding::WAITING_FILE, COMPLETE, founding::FILE, founding::RESTORED_FILE, charters::RESTORED_FILE]
+                .map(|name| self.path.join(name));
+        let of_runs = [journal::INCARNATION_FILE, original::FILE].map(|name| self.path.join(name));
+        let lanes = (0..LANES_MAX).map(LaneId);
+        let marks = lanes.clone().flat_map(|lane| [closing::file, doubts::file].map(|of| of(&self.path, lane)));
+        let journals = lanes.flat_map(|lane| journal::files(&self.path, lane));
+        for path in
+            [identity].into_iter().chain(marks).chain(journals).chain(of_runs).chain(files).filter(|path| path.exists())
+        {
             fs::remove_file(path)?;
         }
         remains.iter().filter(|path| path.exists()).try_for_each(fs::remove_dir_all)
     }
 
-    /// Gives the directory to the node of the configuration. Only nodes from the same backup will talk to it: others
-    /// could hold other entries at the same indexes. Nodes compare the `digest` and the `checksum` of the backup.
-    /// `last` is the last entry of shard 0.
-    pub(super) fn finish(&self, config: &Config, digest: u64, checksum: u16, last: Index) -> Result<(), StartError> {
+    /// Gives the directory to the node of the configuration, as the founder of a new cluster. `backup` is a checksum of
+    /// the restored or imported data, or 0.
+    pub(super) fn finish(&self, config: &Config, backup: u16) -> Result<(), StartError> {
         let failed = |error| StartError::data_dir(&self.path, "cannot complete it", error);
         durable_file::replace(&self.path.join(COMPLETE), b"").map_err(failed)?;
-        founding::write_restored(config, digest, last).map_err(failed)?;
-        identity::write_restored(config, self.store, checksum)?;
+        founding::write_new(config, backup != 0).map_err(failed)?;
+        identity::write_new(config, self.store, backup)?;
         fs::remove_file(self.path.join(RESTORING)).map_err(failed)
     }
 }
 
-/// Locks the data directory, and keeps nodes from starting there as an empty cluster. Deletes nothing.
-pub(super) fn mark(config: &Config) -> Result<LockedFile, StartError> {
-    check_no_log(config)?;
-    identity::create(config)?;
-    let lock = identity::lock(&config.data_dir)?;
-    // Another restore may have finished meanwhile.
-    check_unowned(config)?;
-    let marker = config.data_dir.join(RESTORING);
-    if !marker.exists() {
-        durable_file::replace(&marker, b"")
-            .map_err(|error| StartError::data_dir(&config.data_dir, "cannot write there", error))?;
+/// Checks that the node of a configuration may found a cluster.
+pub(super) fn check_founder(config: &Config) -> Result<(), ConfigError> {
+    config.check()?;
+    if config.cluster.trim() != config.cluster {
+        let what = format!("is {:?}, which is another cluster than without the spaces; remove them", config.cluster);
+        return Err(invalid("cluster", what));
     }
-    Ok(lock)
+    if !config.members_as(MemberRole::Voter).any(|voter| voter == config.node_id()) {
+        return Err(invalid("node", format!("is {}, a learner; found the cluster on one of its voters", config.node)));
+    }
+    Ok(())
 }
 
-/// Checks that the data directory is missing, empty, or left by a restore that did not finish. Changes nothing.
+/// Checks that the data directory has no data: it is missing or empty, its node only waits, or a founding did not
+/// finish there. Changes nothing.
 pub(super) fn check_vacant(config: &Config) -> Result<(), StartError> {
     check_no_log(config)?;
     let path = &config.data_dir;
@@ -123,27 +135,32 @@ fn is_restored(data_dir: &Path, checkpoint: &Path) -> bool {
 
 /// Like [`check_vacant`], but ignores checkpoints, as a new node does.
 fn check_no_log(config: &Config) -> Result<(), StartError> {
-    check_unowned(config)?;
+    if has_cluster(config)? {
+        let reason = "it belongs to a cluster; stop its node, and move its files away".to_owned();
+        return Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason });
+    }
     let marker = config.data_dir.join(RESTORING);
-    if marker.exists() || marker.with_extension("new").exists() { Ok(()) } else { identity::check_new(config) }
+    let is_known = marker.exists() || marker.with_extension("new").exists() || founding::is_waiting(&config.data_dir);
+    if is_known { Ok(()) } else { empty::check(&config.data_dir) }
 }
 
-/// Words an error for a restore. The usual text is for a node that starts.
+/// Returns whether the data directory has founded or joined a cluster.
+pub(super) fn has_cluster(config: &Config) -> Result<bool, StartError> {
+    Ok(identity::inspect(config)?.store.is_some() && !founding::is_waiting(&config.data_dir))
+}
+
+/// Words an error for a founding. The usual text is for a node that starts.
 pub(super) fn describe_refusal(error: StartError) -> String {
     match error {
         StartError::DataDirMismatch { path, reason } => {
-            format!("a restore needs an empty data_dir, and cannot use {}: {reason}", path.display())
+            format!("a new cluster needs an empty data_dir, and cannot use {}: {reason}", path.display())
         }
+        StartError::DataDirLocked { path, .. } => format!(
+            "data directory {} is in use; stop its node, repeat this command, and start the node again",
+            path.display()
+        ),
         error => error.to_string(),
     }
-}
-
-fn check_unowned(config: &Config) -> Result<(), StartError> {
-    if identity::inspect(config)?.store.is_none() {
-        return Ok(());
-    }
-    let reason = "it belongs to a node; stop that node, and move its files away".to_owned();
-    Err(StartError::DataDirMismatch { path: config.data_dir.clone(), reason })
 }
 
 /// Returns the ids with which an earlier restore has begun to write. Earlier releases recorded none.

@@ -1,8 +1,7 @@
-//! Makes the data directory of a new cluster's node from an engine's existing database.
+//! Founds a cluster with an engine's existing database.
 //!
 //! The files become a checkpoint. The log of shard 0 begins after one entry that only this checkpoint covers, as if the
 //! log had dropped it. No engine can therefore replay the log without the files, and a node that joins fetches them.
-//! A digest of the files becomes part of the cluster's founding, so nodes with other files reject each other.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -11,7 +10,7 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
-use super::directory::RestoredDirectory;
+use super::directory::{RestoredDirectory, check_founder, describe_refusal, has_cluster};
 use super::log_writer::write_log;
 use crate::backup::complete_checkpoint;
 use crate::checkpoint::{AtPath as _, CheckpointStore, MANIFEST, Manifest, RESERVED_NAMES};
@@ -21,7 +20,6 @@ use crate::log::restore::ShardCopy;
 use crate::node::Node;
 use crate::node::imported::{ImportError, ImportedDatabase};
 use crate::node::store::devices::{ClaimedDevices, LogDevices};
-use crate::node::store::identity;
 use crate::types::{EntryId, Index, LaneId, StoreId, Term};
 use crate::watermark::epochs::Registry;
 use crate::watermark::replay::ReplayQueue;
@@ -44,7 +42,7 @@ impl ImportError {
 }
 
 impl Node {
-    /// Makes the data directory of a configuration from an engine's database, without starting the node. `directory`
+    /// Founds a cluster with an engine's database, like [`Node::create`], without starting the node. `directory`
     /// holds files such as [`Engine::save`](crate::Engine::save) writes. Each engine's first call is then
     /// [`Engine::load`](crate::Engine::load) with a copy of them. `may_format`: formats block devices for the log that
     /// hold something else.
@@ -52,8 +50,7 @@ impl Node {
     /// `directory` may also be a checkpoint of another cluster, or a [backup](crate::backup) whose checkpoint holds all
     /// its transactions.
     ///
-    /// Do this for every first member of a new cluster, with the same files. A node does not talk to others that began
-    /// differently. A node that joins later fetches the files.
+    /// Call it for one voter only. The other members start with empty directories, and fetch the files.
     ///
     /// # Errors
     /// If the configuration has no streams, the data directory is not empty, `directory` holds no files or anything
@@ -61,31 +58,28 @@ impl Node {
     /// accepts it.
     pub fn import(directory: &Path, config: &Config, may_format: bool) -> Result<ImportedDatabase, ImportError> {
         check_config(config).map_err(ImportError::Config)?;
-        if identity::inspect(config).map_err(ImportError::storage)?.store.is_some() {
+        if has_cluster(config).map_err(ImportError::storage)? {
             return Err(ImportError::HasLog(config.data_dir.clone()));
         }
         let checkpoint = complete_checkpoint(directory).map_err(ImportError::Database)?;
         let directory = checkpoint.as_deref().unwrap_or(directory);
         let files = list_files(directory)?;
         check_checkpoint(directory, config)?;
-        let target = RestoredDirectory::begin(config).map_err(ImportError::storage)?;
+        let target = RestoredDirectory::begin(config).map_err(describe_refusal).map_err(ImportError::Storage)?;
         let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| target.abandon())?;
         let checksum = ((imported.id >> 48) as u16).max(1);
-        target.finish(config, imported.id, checksum, IMPORTED.index).map_err(ImportError::storage)?;
+        target.finish(config, checksum).map_err(ImportError::storage)?;
         Ok(imported)
     }
 }
 
 fn check_config(config: &Config) -> Result<(), ConfigError> {
-    config.check()?;
+    check_founder(config)?;
     if !config.engine.streams {
         return Err(invalid("engine.streams", "is false; set it to true, because only an engine can load a database"));
     }
     if config.log.reclaim == Reclaim::Oldest {
         return Err(invalid("log.reclaim", "is \"oldest\"; set it to \"saved\", so that new nodes fetch the database"));
-    }
-    if config.join {
-        return Err(invalid("join", "is true; start this node without an import: it fetches the database from a peer"));
     }
     Ok(())
 }
@@ -148,7 +142,7 @@ fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
         files.push(DatabaseFile { name, len_bytes: found.len(), modified: found.modified().ok() });
     }
     if files.is_empty() {
-        let remedy = "give the database's files, or start the nodes without an import for empty tables";
+        let remedy = "give the database's files, or run `plimsoll create --empty` for empty tables";
         return Err(ImportError::Database(format!("{} is empty; {remedy}", directory.display())));
     }
     files.sort_unstable_by(|one, other| one.name.cmp(&other.name));

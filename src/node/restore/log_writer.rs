@@ -1,4 +1,4 @@
-//! Writes the log of one lane, for a node that has never run.
+//! Writes the log of one lane, for the node that founds a cluster.
 
 use crate::config::{Config, MemberRole};
 use crate::disk::null::NullDisk;
@@ -11,17 +11,16 @@ use crate::node::lane::log_options;
 use crate::node::store::closing;
 use crate::node::store::devices::LogDevices;
 use crate::os::reactor::{Reactor, ReactorKind};
-use crate::types::{Index, LaneId, Members, ShardId};
+use crate::types::{LaneId, Members, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 
-/// Writes the shards that `open` returns into the log of a lane. Returns the last entry of shard 0, if the lane has
-/// that shard.
+/// Writes the shards that `open` returns into the log of a lane.
 pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     config: &Config,
     lane: LaneId,
     devices: &LogDevices,
     open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
-) -> Result<Option<Index>, RestoreFailure> {
+) -> Result<(), RestoreFailure> {
     let failed = |error: &dyn std::fmt::Display| format!("lane {lane}: {error}");
     let (location, segments_max) = devices.locate_log(config, lane);
     let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| failed(&error))?;
@@ -32,7 +31,7 @@ pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     let (log, _) = Log::open(disk, pool, log_options(config, lane, segments_max)).map_err(|error| failed(&error))?;
     let log = fill_log(config, lane, log, reactor, open)?;
     closing::write_mark(&config.data_dir, lane, log.writer().closing_mark());
-    Ok(config.shards_of(lane).any(|shard| shard == REGISTRY_SHARD).then(|| log.last(REGISTRY_SHARD).index))
+    Ok(())
 }
 
 /// Like [`write_log`], but discards all writes. Shows whether the shards fit a log of `mib` with such blocks.
@@ -64,5 +63,5 @@ fn fill_log<D: Disk, P: Iterator<Item = Result<Vec<u8>, String>>>(
     if config.engine.bundles && shards.contains(&REGISTRY_SHARD) {
         log.writer_mut().expect_bundles();
     }
-    RestoredLog { log, parker: reactor, members }.fill(&shards, open)
+    RestoredLog { log, parker: reactor, members: members.founded_by(config.node_id()) }.fill(&shards, open)
 }

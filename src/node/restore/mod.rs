@@ -1,5 +1,6 @@
-//! Makes the data directory of a new cluster's node from a backup, or from an engine's database (`import`).
+//! Founds a cluster on one node: from a backup, from an engine's database (`import`), or without records (`create`).
 
+mod create;
 mod directory;
 mod import;
 mod log_writer;
@@ -8,7 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_vacant, describe_refusal};
+use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_founder, check_vacant, describe_refusal};
 use self::log_writer::{rehearse_log, write_log};
 use super::Node;
 use super::store::devices::ClaimedDevices;
@@ -20,11 +21,11 @@ use crate::config::Config;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
 use crate::logging::{Level, log};
-use crate::types::{Index, LaneId, Purpose, ShardId, StoreId};
+use crate::types::{LaneId, Purpose, ShardId, StoreId};
 
 impl Node {
-    /// Makes the data directory of a configuration from the backup in `directory`, without starting the node. Do this
-    /// for every node of the new cluster, from the same backup. A node does not talk to others that began differently.
+    /// Founds a cluster with the backup in `directory`, like [`Node::create`], without starting the node. Call it for
+    /// one voter only. The other members start with empty directories, and get the data from that node.
     /// `may_format`: formats block devices for the log that hold something else.
     ///
     /// The new cluster may have more shards than the backup. The further shards are empty.
@@ -82,27 +83,15 @@ impl RestorePlan {
         RestorePlan::find(directory, through, config, manifest)
     }
 
-    /// Keeps nodes from starting on the empty data directory until a restore or an import succeeds there.
-    ///
-    /// # Errors
-    /// If the data directory is not empty, or cannot be written.
-    pub fn mark(config: &Config) -> Result<(), BackupError> {
-        let marked = directory::mark(config).and_then(|_lock| check_vacant(config));
-        marked.map_err(describe_refusal).map_err(BackupError::Unsuitable)
-    }
-
-    /// Like [`RestorePlan::new`], for a restore that is to follow. First [marks](RestorePlan::mark) the data directory,
-    /// unless `directory` is missing or empty and no moment is asked for.
+    /// Like [`RestorePlan::new`], for a restore that is to follow. Checks the node before it reads the whole backup.
     ///
     /// # Errors
     /// Like [`RestorePlan::new`], and if the data directory is not empty.
     pub fn begin(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
-        config.check().map_err(|error| BackupError::Unsuitable(error.to_string()))?;
-        // A program may try a restore before every start, including the first start of its cluster.
-        let marked = (through.is_some() || !holds_nothing(directory)).then(|| RestorePlan::mark(config));
+        check_founder(config).map_err(|error| BackupError::Unsuitable(error.to_string()))?;
         let manifest = first_manifest(directory)?;
         manifest.iter().try_for_each(|backup| check_name(backup, config)).map_err(BackupError::Unsuitable)?;
-        marked.transpose()?;
+        check_vacant(config).map_err(describe_refusal).map_err(BackupError::Unsuitable)?;
         RestorePlan::find(directory, through, config, manifest)
     }
 
@@ -155,20 +144,14 @@ impl RestorePlan {
     /// [`BackupError::Loss`] if the image has losses that were not [accepted](RestorePlan::accept_loss).
     pub fn write(&self, may_format: bool) -> Result<(), BackupError> {
         let RestorePlan { image, config, .. } = self;
+        check_founder(config).map_err(|error| BackupError::Unsuitable(error.to_string()))?;
         check_name(&image.backup, config).map_err(BackupError::Unsuitable)?;
         if !self.is_loss_accepted {
             image.check_losses()?;
         }
         let restored = RestoredDirectory::begin(config).map_err(describe_refusal)?;
-        let last = fill(self, restored.store, may_format).inspect_err(|_| restored.abandon())?;
-        Ok(restored.finish(config, image.digest, image.backup.checksum(), last).map_err(|error| error.to_string())?)
-    }
-}
-
-fn holds_nothing(directory: &Path) -> bool {
-    match fs::read_dir(directory) {
-        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
+        fill(self, restored.store, may_format).inspect_err(|_| restored.abandon())?;
+        Ok(restored.finish(config, image.backup.checksum()).map_err(|error| error.to_string())?)
     }
 }
 
@@ -238,8 +221,7 @@ fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, 
 }
 
 /// Writes the checkpoint and the logs. Overwrites no device before it knows that both fit.
-/// Returns the last entry of shard 0.
-fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<Index, String> {
+fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<(), String> {
     let RestorePlan { image, config, .. } = plan;
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
     if may_format && !claims.are_blank() {
@@ -247,14 +229,12 @@ fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<Index, S
     }
     image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
-    let mut last = Index::ZERO;
     for lane in (0..config.lanes).map(LaneId) {
         let written = write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard)));
-        last = written.map_err(|failure| describe_failure(plan, failure))?.unwrap_or(last);
+        written.map_err(|failure| describe_failure(plan, failure))?;
     }
     super::store::charters::write_restored(config, &image.charters())
-        .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))?;
-    Ok(last)
+        .map_err(|error| format!("cannot write the charters to {}: {error}", config.data_dir.display()))
 }
 
 fn describe_failure(plan: &RestorePlan, failure: RestoreFailure) -> String {

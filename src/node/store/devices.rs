@@ -43,10 +43,12 @@ impl ClaimedDevices {
         ClaimedDevices::claim_by(config, |_| may_format, ClaimedDevice::new)
     }
 
-    /// Like [`ClaimedDevices::claim`]. Also formats devices that an unfinished restore has given to `store`.
+    /// Like [`ClaimedDevices::claim`]. Also formats the devices that `store` had in an unfinished founding, or while
+    /// its node waited for a cluster.
     pub(crate) fn claim_again(config: &Config, may_format: bool, store: StoreId) -> Result<ClaimedDevices, StartError> {
-        let may_format =
-            |held: &DeviceContents| may_format || matches!(held, DeviceContents::Log(log) if log.owner.store == store);
+        let may_format = |held: &DeviceContents| {
+            may_format || matches!(held, DeviceContents::Log(log) if log.owner.store.untagged() == store)
+        };
         ClaimedDevices::claim_by(config, may_format, ClaimedDevice::new)
     }
 
@@ -190,7 +192,7 @@ fn choose_action(
         return Ok(DeviceAction::Format);
     }
     Err(format!(
-        "holds {what}. If that may be destroyed, start the node once with --format; if not, configure another device"
+        "holds {what}. If that may be destroyed, run this command once with --format; if not, configure another device"
     ))
 }
 

@@ -14,14 +14,15 @@ use super::files::{hex, parse_store, read_toml, to_checked_toml};
 use super::holds;
 use crate::checkpoint::CheckpointStore;
 use crate::config::{Config, Member};
-use crate::identity::FoundingState;
 use crate::identity::PeerRecords;
 use crate::identity::level::LevelStanding;
+use crate::identity::{FoundingStage, FoundingState};
 use crate::identity::{RestoredStart, SavedFounding};
-use crate::logging::{Level, log};
+use crate::logging::{Level, log, log_info};
 use crate::node::error::StartError;
 use crate::node::event::LaneEvent;
 use crate::os::durable_file;
+use crate::os::random::random_u64;
 use crate::os::spin;
 use crate::types::random::mix;
 use crate::types::{ClusterLevel, FoundingId, Incarnation, Index, NodeId, NodeSet};
@@ -30,8 +31,12 @@ use crate::wire::hello::HelloError;
 
 pub(crate) const FILE: &str = super::files::HISTORY_FILE;
 
-/// A second copy of the founding of a restored directory. Its log cannot tell its founding anew.
+/// A second copy of the founding, in the directory in which a command has founded the cluster. Its log cannot tell the
+/// founding anew.
 pub(crate) const RESTORED_FILE: &str = "history.restored.toml";
+
+/// An empty file that marks a directory which has never taken an entry. It is removed once [`FILE`] names a founding.
+pub(crate) const WAITING_FILE: &str = "waiting";
 
 /// An empty file whose existence says that an engine of the cluster has held a lease.
 const TAKEOVER_FILE: &str = "takeover";
@@ -44,7 +49,7 @@ const RESTORED_FORMAT: u32 = 2;
 /// The format of a file at the level of this release. The last release refuses it, and so does not start.
 const RISEN_FORMAT: u32 = 3;
 
-/// Time after its start for which an empty node waits for all peers before it founds a cluster with a majority. A peer
+/// Time after its start for which a first member waits for all peers before it founds a cluster with a majority. A peer
 /// that runs dials at least once per second.
 const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 
@@ -54,7 +59,7 @@ const RIVAL_MEMORY: Duration = Duration::from_secs(4);
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct HistoryFile {
     format: u32,
-    /// Hexadecimal; 0 if it is not known.
+    /// Hexadecimal; 0 if it is not known. A founder's id is provisional until its first members have connected.
     founding: String,
     /// The entry of shard 0 that will complete the founding of a restored cluster. `founding` is then the digest of the
     /// backup.
@@ -92,6 +97,7 @@ pub(crate) struct SharedFounding(Arc<Mutex<TimedFounding>>);
 #[derive(Debug, Default)]
 struct TimedFounding {
     state: FoundingState,
+    directory: PathBuf,
     /// The founding in the file.
     durable: Option<FoundingId>,
     /// The level in the files.
@@ -107,24 +113,38 @@ impl TimedFounding {
     }
 }
 
-/// Writes the file of a directory that is restored from a backup with this digest. Nodes from a backup with another
-/// content have another founding, and are rejected. `last` is the last restored entry of shard 0.
-pub(crate) fn write_restored(config: &Config, digest: u64, last: Index) -> io::Result<()> {
-    let founding = hex(mix(config.cluster_id().0 ^ digest).max(1));
-    let founding_entry = Some(last.next().0);
+/// Draws a founding, and writes the files of its founder. `is_restored` says whether engines have run on its data.
+pub(crate) fn write_new(config: &Config, is_restored: bool) -> io::Result<()> {
+    let random = FoundingId::new(random_u64() | 1).expect("the number is odd");
+    let founding = if config.members.len() == 1 { random } else { random.provisional() };
+    let level = Some(ClusterLevel::Last as u64);
     let file = HistoryFile {
-        format: RESTORED_FORMAT,
-        founding,
-        founding_entry,
+        format: FORMAT,
+        founding: hex(founding.get()),
         cluster_exists: true,
+        level,
         ..HistoryFile::default()
     };
     let text = to_checked_toml(&file)?;
+    // Such an engine may have the library of the last release.
+    holds::write_engine_hold(&config.data_dir, is_restored && config.engine.streams)?;
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())?;
     let checkpoints = CheckpointStore::new(config.checkpoints());
     checkpoints.remove_label()?;
-    file.founding().map_or(Ok(()), |own| checkpoints.label(own))
+    checkpoints.label(founding)
+}
+
+/// Returns whether a node has begun with this directory empty, and has joined no cluster. Such a directory has no data.
+pub(crate) fn is_waiting(directory: &Path) -> bool {
+    directory.join(WAITING_FILE).exists()
+        && read_toml::<HistoryFile>(&file_in(directory)).is_ok_and(|file| file.is_none_or(|it| it.founding().is_none()))
+}
+
+/// Returns whether the last node on this directory had this release, and knew its founding.
+pub(super) fn has_run_as_member(directory: &Path) -> bool {
+    let file = read_toml::<HistoryFile>(&file_in(directory)).ok().flatten();
+    file.is_some_and(|file| file.level.is_some() && file.founding().is_some())
 }
 
 fn file_in(directory: &Path) -> PathBuf {
@@ -168,9 +188,8 @@ pub(crate) fn set_aside_foreign(store: &CheckpointStore, own: Option<FoundingId>
 /// Puts the whole id into the [`RESTORED_FILE`], if that file still waits for it.
 fn complete_restored(directory: &Path, founding: FoundingId) -> io::Result<()> {
     let path = directory.join(RESTORED_FILE);
-    let Ok(Some(file @ HistoryFile { founding_entry: Some(_), .. })) = read_toml::<HistoryFile>(&path) else {
-        return Ok(());
-    };
+    let file = read_toml::<HistoryFile>(&path).ok().flatten();
+    let Some(file) = file.filter(|file| file.founding().is_some_and(FoundingId::is_provisional)) else { return Ok(()) };
     let file = HistoryFile { format: FORMAT, founding: hex(founding.get()), founding_entry: None, ..file };
     durable_file::replace(&path, to_checked_toml(&file)?.as_bytes())
 }
@@ -185,6 +204,7 @@ impl SharedFounding {
     ) -> Result<SharedFounding, StartError> {
         let path = file_in(&config.data_dir);
         let mut saved = SavedFounding::default();
+        let is_empty = config.data_dir.join(WAITING_FILE).exists();
         let has_unknown_engine;
         if let Some(file) = read_toml::<HistoryFile>(&path)? {
             if !(FORMAT..=RISEN_FORMAT).contains(&file.format) {
@@ -211,13 +231,13 @@ impl SharedFounding {
             records.0.iter_mut().for_each(|record| record.current = None);
         } else {
             saved.level = holds::standing(&config.data_dir, ClusterLevel::Last);
-            has_unknown_engine = config.join && config.engine.streams;
+            has_unknown_engine = is_empty && config.engine.streams;
         }
         let durable_level = saved.level;
         // After an upgrade, a restore or the loss of a disk, the node's engine may have the last release's library.
         saved.level.has_earlier_engine |= has_unknown_engine;
         let members: NodeSet = config.members.iter().map(Member::node_id).collect();
-        let mut state = FoundingState::new(saved, members.without(config.node_id()));
+        let mut state = FoundingState::new(saved, is_empty, members.without(config.node_id()));
         let durable = state.origin().founding;
         // The first entry of a restored log names the founding that the backup is from.
         if let Some(founding) = restored.and_then(|sum| FoundingId::new(mix(config.cluster_id().0 ^ mix(sum.into())))) {
@@ -228,6 +248,7 @@ impl SharedFounding {
         }
         let timed = TimedFounding {
             state,
+            directory: config.data_dir.clone(),
             durable,
             durable_level,
             started_at: Some(Instant::now()),
@@ -240,7 +261,7 @@ impl SharedFounding {
     pub(crate) fn save(&self, directory: &Path, records: &PeerRecords) -> io::Result<()> {
         let saved @ SavedFounding { founding, restored, exists, has_takeover, .. } = self.begin_save();
         let level = saved.level_to_save();
-        if let Some(founding) = founding {
+        if let Some(founding) = founding.filter(|founding| !founding.is_provisional()) {
             complete_restored(directory, founding)?;
         }
         if has_takeover && !directory.join(TAKEOVER_FILE).exists() {
@@ -280,6 +301,10 @@ impl SharedFounding {
         durable_file::replace(&directory.join(FILE), text.as_bytes())?;
         self.lock().durable = file.founding();
         self.lock().durable_level = level;
+        if file.founding().is_some() && directory.join(WAITING_FILE).exists() {
+            holds::remove(directory, WAITING_FILE)?;
+        }
+        self.lock().state.on_saved(saved);
         Ok(())
     }
 
@@ -291,10 +316,16 @@ impl SharedFounding {
         saved
     }
 
-    /// Returns whether the files lack a change of the level or of the holds.
-    pub(crate) fn has_unsaved_level(&self) -> bool {
+    /// Returns whether the files lack a new founding, or a change of the level or of the holds.
+    pub(crate) fn has_unsaved_change(&self) -> bool {
         let timed = self.lock();
-        timed.durable_level != timed.state.saved.level_to_save()
+        let FoundingState { saved, stage, .. } = timed.state;
+        let has_new_id = stage != FoundingStage::Member && saved.founding.is_some_and(|it| !it.is_provisional());
+        has_new_id || timed.durable_level != saved.level_to_save()
+    }
+
+    pub(crate) fn stage(&self) -> FoundingStage {
+        self.lock().state.stage
     }
 
     /// Returns the level that this process uses.
@@ -343,8 +374,41 @@ impl SharedFounding {
 
     /// Records that a greeting with a peer has failed, at this end or the other.
     pub(crate) fn note_rejection(&self, error: HelloError) {
-        if matches!(error, HelloError::Founding { .. }) {
-            self.lock().rival_seen_at = Some(Instant::now());
+        if !matches!(error, HelloError::Founding { .. }) {
+            return;
+        }
+        let timed = &mut *self.lock();
+        let is_first = timed.rival_seen_at.replace(Instant::now()).is_none();
+        if let Some((peer, _)) = timed.state.rival.filter(|_| is_first && timed.state.stage == FoundingStage::Inviting)
+        {
+            let warning = format_args!(
+                "node {peer} belongs to another cluster of the same name, and only one node may run `create`, `restore` \
+                 or `import`. The cluster of this node has taken no record. Unless this is the node that is to found the \
+                 cluster, stop it, empty {}, and start it again",
+                timed.directory.display()
+            );
+            log(Level::Error, warning);
+        }
+    }
+
+    /// Logs what a starting node waits for, if it has no complete cluster.
+    pub(crate) fn log_wait(&self, config: &Config) {
+        match self.stage() {
+            FoundingStage::Waiting => log(
+                Level::Warning,
+                format_args!(
+                    "this node has no data, and waits for the cluster {:?}. If it had data, check that {} is mounted. To \
+                     add it or to replace its disk, run `plimsoll members add` or `plimsoll members replace`. To begin \
+                     a new cluster, run `plimsoll create` on one node while that node is stopped",
+                    config.cluster,
+                    config.data_dir.display()
+                ),
+            ),
+            FoundingStage::Inviting => log_info(format_args!(
+                "this node has founded the cluster {:?}, which takes no record until all its first members have joined",
+                config.cluster
+            )),
+            FoundingStage::Member => {}
         }
     }
 
@@ -374,7 +438,7 @@ impl SharedFounding {
         if !std::mem::replace(&mut founding.has_warned, true) {
             let warning = format_args!(
                 "this node has no entries and founds no cluster, because a peer has shown that the cluster exists; check \
-                 that data_dir is mounted. To begin a new cluster, stop all nodes and empty all their data directories"
+                 that data_dir is mounted. To begin anew, stop all nodes and empty all their data directories"
             );
             log(Level::Warning, warning);
         }

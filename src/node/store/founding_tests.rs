@@ -59,9 +59,9 @@ fn new_level_counts_once_it_is_saved_in_format_3() {
     founding.lock().state.saved.concluded_level = ClusterLevel::Own;
     assert!(founding.save(&config.data_dir.join("missing"), &PeerRecords::default()).is_err());
     assert_eq!(founding.durable_level().cluster, ClusterLevel::Last);
-    assert!(founding.has_unsaved_level());
+    assert!(founding.has_unsaved_change());
     save(&founding, &config);
-    assert!(!founding.has_unsaved_level());
+    assert!(!founding.has_unsaved_change());
     assert_eq!(founding.durable_level().cluster, ClusterLevel::Own);
     let saved = fs::read_to_string(config.data_dir.join(FILE)).unwrap();
     assert_eq!(saved, include_str!("../../../tests/formats/history-3"));
@@ -127,7 +127,7 @@ fn restored_node_awaits_the_library_of_its_engine() {
     for (has_streams, stated) in [(true, ClusterLevel::Last), (false, ClusterLevel::Own)] {
         let (_directory, mut config) = empty_directory();
         config.engine.streams = has_streams;
-        write_restored(&config, 1, Index(9)).unwrap();
+        write_new(&config, true).unwrap();
         let restored = load(&config);
         save(&restored, &config);
         assert_eq!([restored, load(&config)].map(|it| it.level().stated()), [stated; 2]);
@@ -139,10 +139,30 @@ fn only_a_joining_node_awaits_the_library_of_its_first_engine() {
     let cases = [(true, true, ClusterLevel::Last), (true, false, ClusterLevel::Own), (false, true, ClusterLevel::Own)];
     for (joins, has_streams, stated) in cases {
         let (_directory, mut config) = empty_directory();
-        config.join = joins;
+        if joins {
+            fs::write(config.data_dir.join(WAITING_FILE), "").unwrap();
+        }
         config.engine.streams = has_streams;
         let new = load(&config);
         save(&new, &config);
         assert_eq!([new, load(&config)].map(|it| it.level().stated()), [stated; 2]);
     }
+}
+
+#[test]
+fn waiting_node_is_a_member_only_once_its_founding_is_saved() {
+    let (_directory, config) = empty_directory();
+    fs::write(config.data_dir.join(WAITING_FILE), "").unwrap();
+    let waiting = load(&config);
+    let founding = FoundingId::new(0x1234_5678_9abc_def0);
+    waiting.lock().state.on_note(NodeId(2), Origin { founding, exists: true, rival: None });
+    assert!(waiting.save(&config.data_dir.join("missing"), &PeerRecords::default()).is_err());
+    assert!(waiting.has_unsaved_change() && is_waiting(&config.data_dir));
+    assert_eq!((waiting.origin().founding, waiting.lock().state.is_proven(NodeId(2))), (None, false));
+
+    save(&waiting, &config);
+    assert!(waiting.lock().state.is_proven(NodeId(2)));
+    // Without its history, the directory still has entries.
+    fs::remove_file(config.data_dir.join(FILE)).unwrap();
+    assert!(!is_waiting(&config.data_dir));
 }

@@ -8,6 +8,7 @@
 //! data_dir/older-copy      there once a peer has rejected the directory as an older copy: the number no longer rises
 //! data_dir/peers.toml      the data directories of the peers: store id and newest incarnation
 //! data_dir/history.toml    the founding and the level, and the newest run of each peer: see `founding.rs`
+//! data_dir/waiting         empty; exists until a node that began without data has joined a founding: see `empty.rs`
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
 //! data_dir/hold-*          empty; keep the node at the level of the last release: see `holds.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
@@ -23,7 +24,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -32,8 +32,9 @@ use crossbeam_utils::CachePadded;
 use crossbeam_utils::atomic::AtomicCell;
 use serde::{Deserialize, Serialize};
 
+use super::empty::{self, EmptyDirectory};
 use super::files::{hex, if_exists, parse_store, read_toml, to_checked_toml};
-use super::founding::{SharedFounding, sort_checkpoints};
+use super::founding::{self, SharedFounding, sort_checkpoints};
 use super::{holds, journal, migration, original};
 use crate::checkpoint::CheckpointStore;
 use crate::config::{Config, MemberRole, lane_directory};
@@ -55,9 +56,6 @@ pub(crate) const COMPLETE: &str = "complete";
 
 /// File that marks a directory that a peer has rejected as an older copy. It may hold the rejected number.
 const OLDER_COPY: &str = "older-copy";
-
-/// The bit of a directory's mode that lets its group pass through it.
-const GROUP_SEARCH: u32 = 0o010;
 
 /// Step by which a running node raises its number. A start adds 1, so an older copy does not catch up by restarts.
 const RUNNING_STEP: u32 = 64;
@@ -181,7 +179,7 @@ impl DataDir {
     pub(crate) fn check(config: &Config) -> Result<(), StartError> {
         let path = &config.data_dir;
         let Some(found) = read_identity(path)? else {
-            return check_new(config);
+            return empty::check(path);
         };
         found.check_config(config, path)?;
         parse_store(path, &found.store)?;
@@ -191,10 +189,10 @@ impl DataDir {
     }
 
     /// Opens the data directory of a configuration. Formats it if it is empty or missing.
-    pub(crate) fn open(config: &Config) -> Result<DataDir, StartError> {
+    pub(crate) fn open(config: &Config, if_empty: EmptyDirectory) -> Result<DataDir, StartError> {
         let path = config.data_dir.clone();
         DataDir::check(config)?;
-        create(config)?;
+        empty::create(config)?;
         let lock = lock(&path)?;
         // Checked again under the lock, because another node may have formatted it meanwhile.
         let (store, mut peers) = match read_identity(&path)? {
@@ -202,13 +200,14 @@ impl DataDir {
                 found.check_config(config, &path)?;
                 let store = parse_store(&path, &found.store)?;
                 let lacks_members = found.members.is_empty() && store.tag() == 0;
-                if lacks_members || migration::is_legacy(&path) {
+                let streams = config.engine.streams;
+                if lacks_members || migration::is_legacy(&path) || found.streams != streams {
                     let whole = if lacks_members { IdentityFile::of(config, store) } else { found };
-                    write_identity(&path, &whole)?;
+                    write_identity(&path, &IdentityFile { streams, ..whole })?;
                 }
                 (store, read_peers(&path)?)
             }
-            None => (format(config, &path)?, PeerRecords::default()),
+            None => (format(config, if_empty)?, PeerRecords::default()),
         };
         let identity = read_identity(&path)?.unwrap_or_else(|| IdentityFile::of(config, store));
         let [first_voters, first_learners]: [Vec<NodeId>; 2] =
@@ -325,7 +324,7 @@ pub(crate) fn of_visitor(config: &Config) -> Identity {
     Identity {
         cluster: config.cluster_id(),
         node: config.node_id(),
-        store: new_store(true),
+        store: empty::joining_store(),
         incarnation: Incarnation::UNKNOWN,
         lane: LaneId(0),
         lanes: config.lanes,
@@ -333,11 +332,8 @@ pub(crate) fn of_visitor(config: &Config) -> Identity {
     }
 }
 
-/// File that marks a directory that is being made from a backup.
-pub(crate) const RESTORING: &str = "restoring";
-
-/// Writes the identity of a directory that was restored from a backup with this checksum.
-pub(crate) fn write_restored(config: &Config, store: StoreId, backup: u16) -> Result<(), StartError> {
+/// Gives a directory its identity. `backup` is the checksum of the backup that it was restored from, or 0.
+pub(crate) fn write_new(config: &Config, store: StoreId, backup: u16) -> Result<(), StartError> {
     write_identity(&config.data_dir, &IdentityFile { backup, ..IdentityFile::of(config, store) })
 }
 
@@ -372,7 +368,8 @@ impl IdentityFile {
             if found.to_string() == wanted.to_string() {
                 return Ok(());
             }
-            let reason = format!("it belongs to {what} {found}, but the configuration says {wanted}");
+            let hint = if founding::is_waiting(path) { ". It has no data yet, so you may empty it" } else { "" };
+            let reason = format!("it belongs to {what} {found}, but the configuration says {wanted}{hint}");
             Err(StartError::DataDirMismatch { path: path.to_owned(), reason })
         };
         check("format version", &self.format, &expected.format)?;
@@ -381,7 +378,8 @@ impl IdentityFile {
         check("a cluster whose number of lanes is", &self.lanes, &expected.lanes)?;
         check("a cluster whose number of shards is", &self.shards, &expected.shards)?;
         check("a log with segment_mib", &self.segment_mib, &expected.segment_mib)?;
-        if !self.members.is_empty() {
+        // Until it has joined, a node may correct this key. Release 0.1.3 did not record that correction.
+        if !self.members.is_empty() || founding::has_run_as_member(path) {
             check("a cluster with engine.streams =", &self.streams, &expected.streams)?;
         }
         super::bundles::compare("it", self.bundles, config)
@@ -479,60 +477,6 @@ pub(crate) fn older_voter_error(config: &Config) -> DiskError {
     }
 }
 
-/// Creates a missing data directory. With `engine.socket` the node's group may pass through it, whatever the umask, so
-/// that engines reach the checkpoints.
-pub(crate) fn create(config: &Config) -> Result<(), StartError> {
-    let path = &config.data_dir;
-    let missing: Vec<&Path> = path.ancestors().take_while(|it| !it.as_os_str().is_empty() && !it.exists()).collect();
-    fs::create_dir_all(path).map_err(|error| StartError::data_dir(path, "cannot create it", error))?;
-    for created in missing.into_iter().filter(|_| config.engine.socket.is_some()) {
-        let failed = |error| StartError::data_dir(created, "cannot open it to the node's group", error);
-        let mode = fs::metadata(created).map_err(failed)?.permissions().mode();
-        if mode & GROUP_SEARCH == 0 {
-            fs::set_permissions(created, fs::Permissions::from_mode(mode & 0o777 | GROUP_SEARCH)).map_err(failed)?;
-        }
-    }
-    Ok(())
-}
-
-/// Checks that a new node can begin in the directory of its configuration.
-pub(crate) fn check_new(config: &Config) -> Result<(), StartError> {
-    // Only a cluster that exists may keep such a name.
-    if config.cluster.trim() != config.cluster {
-        let what = format!("is {:?}, which is another cluster than without the spaces; remove them", config.cluster);
-        if !config.join {
-            return Err(StartError::Config(crate::config::invalid("cluster", what)));
-        }
-        crate::logging::log(crate::logging::Level::Warning, format_args!("configuration: cluster {what}"));
-    }
-    check_empty(&config.data_dir)
-}
-
-/// Rejects a directory that is not empty and has no identity.
-fn check_empty(path: &Path) -> Result<(), StartError> {
-    if path.join(RESTORING).exists() {
-        let reason =
-            "it is not empty: a restore has not finished there, or an import; run `plimsoll restore` again, or \
-                      `plimsoll import`, or empty the directory to begin without that data"
-                .to_owned();
-        return Err(StartError::DataDirMismatch { path: path.to_owned(), reason });
-    }
-    let failed = |error| StartError::data_dir(path, "cannot read it", error);
-    let Some(entries) = if_exists(fs::read_dir(path)).map_err(failed)? else { return Ok(()) };
-    // A node that stops before it has formatted the directory leaves the first two. Ext filesystems make the third at
-    // the root of every mount.
-    // An operator may have linked the last one to another disk.
-    const IGNORED: [&str; 4] = ["lock", "identity.toml.new", "lost+found", "checkpoints"];
-    for entry in entries {
-        let name = entry.map_err(failed)?.file_name();
-        if !IGNORED.iter().any(|ignored| name == *ignored) {
-            let reason = format!("it has no identity.toml and is not empty (there is {})", name.to_string_lossy());
-            return Err(StartError::DataDirMismatch { path: path.to_owned(), reason });
-        }
-    }
-    Ok(())
-}
-
 pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
     let file = path.join("lock");
     let failed = |error| StartError::data_dir(&file, "cannot lock it", error);
@@ -560,25 +504,12 @@ pub(crate) fn lock(path: &Path) -> Result<LockedFile, StartError> {
     Ok(LockedFile::new(lock))
 }
 
-fn format(config: &Config, path: &Path) -> Result<StoreId, StartError> {
-    let store = new_store(config.join);
-    if !config.join {
-        // An engine would skip the entries of a new cluster that an earlier cluster's checkpoint seems to cover.
-        let moved = CheckpointStore::new(config.checkpoints()).set_aside(&format!("before-{}", hex(store.0)));
-        for to in moved.map_err(|error| StartError::data_dir(path, "cannot move earlier checkpoints away", error))? {
-            crate::logging::log_info(format_args!("moved the checkpoint of an earlier log to {}", to.display()));
-        }
-    }
-    sort_checkpoints(config, true)?;
-    write_identity(path, &IdentityFile::of(config, store))?;
+fn format(config: &Config, usage: EmptyDirectory) -> Result<StoreId, StartError> {
+    let store = empty::prepare(config, usage)?;
+    write_new(config, store, 0)?;
     // With a wrong configuration the node seems to have lost everything. This line explains it.
-    let place = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let place = place.display();
-    crate::logging::log_info(format_args!("made a new data directory, without any record: {place}"));
-    if config.join {
-        let how = "name this node in `plimsoll members set`, or in `plimsoll members replace` after a lost disk";
-        crate::logging::log_info(format_args!("waiting for the log of cluster {}: {how}", config.cluster));
-    }
+    let place = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
+    crate::logging::log_info(format_args!("made a new data directory, without any record: {}", place.display()));
     Ok(store)
 }
 
@@ -586,11 +517,6 @@ fn write_identity(path: &Path, identity: &IdentityFile) -> Result<(), StartError
     let text = toml::to_string(identity).map_err(io::Error::other);
     text.and_then(|text| migration::write_identity(path, &text))
         .map_err(|error| StartError::data_dir(path, "cannot write identity.toml", error))
-}
-
-/// Draws the id of a new data directory.
-pub(crate) fn new_store(joins: bool) -> StoreId {
-    if joins { StoreId::joining((random_u64() >> 32) as u32 | 1) } else { StoreId(random_u64() | 2) }
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use crate::log::first_journal;
 use crate::node::error::StartError;
 use crate::types::LaneId;
 
+pub(crate) const INCARNATION_FILE: &str = "incarnation";
+
 /// The first character of the file `incarnation`. Earlier releases read it as the sign of the number.
 pub(super) const MARK: char = '+';
 
@@ -25,7 +27,7 @@ pub(crate) fn files(data_dir: &Path, lane: LaneId) -> [PathBuf; 2] {
 
 /// Returns the number in the file `incarnation`, and whether it has the [`MARK`]. A missing file counts as 0.
 pub(super) fn read_incarnation(data_dir: &Path) -> Result<(u32, bool), StartError> {
-    let file = data_dir.join("incarnation");
+    let file = data_dir.join(INCARNATION_FILE);
     let Some(text) = read_text(&file)? else { return Ok((0, false)) };
     let number = text.trim().parse().map_err(|error| damaged(&file, format!("{error}: {text:?}")))?;
     Ok((number, text.starts_with(MARK)))

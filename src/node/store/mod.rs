@@ -5,6 +5,7 @@ pub(super) mod charters;
 pub(super) mod closing;
 pub(super) mod devices;
 pub(crate) mod doubts;
+pub(super) mod empty;
 pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod holds;

@@ -23,7 +23,7 @@ use crate::types::crc32c;
 
 const VERSION: u32 = 1;
 
-const FILE: &str = "original";
+pub(crate) const FILE: &str = "original";
 
 const NEW_FILE: &str = "original.new";
 

@@ -224,7 +224,7 @@ impl BackupRun {
         restored.takeovers.quiet = true;
         let shards: BTreeMap<_, _> = (0..).map(ShardId).zip(backup.shards).collect();
         for node in 0..restored.plan.nodes {
-            restored.restore(node, &shards)?;
+            restored.restore(node, &shards, false)?;
             let env = &mut *restored.env.borrow_mut();
             env.nodes[node].founding.borrow_mut().adopt(FoundingId::new(seed | 1).expect("it is odd"));
             env.oracle.checkpoints[node].clone_from(&backup.covered);

@@ -107,6 +107,12 @@ pub(crate) enum Symptom {
     HasEarlierEngine = 49,
     /// The node's engine has a library below the level of the cluster.
     EngineRefused = 50,
+    /// The node has an empty data directory, and has not joined a founding.
+    AwaitsCluster = 60,
+    /// The shard takes no record until its first members have joined.
+    Founding = 61,
+    /// The shard awaits its first members, and a peer runs another founding.
+    SecondFounding = 62,
 }
 
 impl From<SaveProblem> for Symptom {

@@ -51,7 +51,7 @@ pub(crate) fn assert_printed(output: &Output, code: i32, parts: &[&str]) {
 
 /// Lets an engine of the cluster's kind use the log of its only node.
 fn use_log(cluster: &Cluster) {
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     if cluster.config(NODE).engine.bundles {
         return BundleRing::declare(&node).commit(packed(2, 1, &pack(&[(0, b"a")])));
     }
@@ -75,7 +75,7 @@ fn takeover_of_the_other_kind_is_rejected() {
                 }
             }
         };
-        let node = Node::start(cluster.config(NODE).clone()).unwrap();
+        let node = cluster.embed(NODE).unwrap();
         check(&|session| Attachment::embedded(&node.attach_point(), options(&cluster, session)));
         drop(node);
         cluster.start(NODE).unwrap();
@@ -102,7 +102,7 @@ fn raw_stream_is_rejected_and_the_node_says_why() {
 #[test]
 fn damaged_and_oversized_bundles_get_an_error_and_stop_no_node() {
     let cluster = with_choice("bundles-damaged", 1, true);
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let mut ring = BundleRing::declare(&node);
     let sound = pack(&[(0, b"first"), (7, b"second")]);
     ring.commit(packed(3, 2, &sound));
@@ -167,15 +167,11 @@ fn file_that_contradicts_the_directory_or_the_log_is_refused() {
 }
 
 #[test]
-fn founders_and_joining_nodes_with_another_choice_are_rejected() {
-    for (has_bundles, joins) in [(true, false), (true, true), (false, true)] {
+fn joining_node_with_another_choice_is_rejected() {
+    for has_bundles in [true, false] {
         let mut cluster = with_choice("bundles-peers", 3, has_bundles);
         let other = NodeId(3);
-        let contradict = |config: &mut Config| {
-            config.engine.bundles = !has_bundles;
-            config.join = joins;
-        };
-        cluster.reconfigure(other, contradict).unwrap();
+        cluster.reconfigure(other, |config| config.engine.bundles = !has_bundles).unwrap();
         cluster.start_all().unwrap();
         let says_why = |log: String| {
             log.lines().any(|line| line.contains("the shared settings differ") && line.contains("engine.bundles"))

@@ -7,23 +7,15 @@ use plimsoll::types::Index;
 
 use super::*;
 
-fn is_marked(cluster: &Cluster) -> bool {
-    cluster.config(NODE).data_dir.join("restoring").exists()
-}
-
 #[test]
-fn refused_restore_marks_unless_there_is_nothing_to_restore() {
+fn refused_restore_writes_nothing() {
     for (file, option) in [("manifest.toml", ""), ("stopped.toml", ""), ("shard-00000", ""), ("any", "--through noon")]
     {
-        let new = plain("slip-marked");
+        let new = plain("slip-refused");
         let backup = temp_dir();
-        let command = format!("restore {}", backup.path().display());
-        on(&new, 2, &command);
         fs::write(backup.path().join(file), "damaged").unwrap();
-        on(&new, 2, &format!("{command} {option} --dry-run"));
-        assert!(!is_marked(&new));
-        on(&new, 2, &format!("{command} {option}"));
-        assert!(is_marked(&new), "{file}");
+        on(&new, 2, &format!("restore {} {option}", backup.path().display()));
+        assert!(!new.config(NODE).data_dir.exists(), "{file}");
     }
 }
 
@@ -35,11 +27,11 @@ fn save_checkpoint(cluster: &Cluster) -> PathBuf {
 }
 
 #[test]
-fn restore_beside_old_checkpoints_marks() {
+fn restore_beside_old_checkpoints_is_refused() {
     let new = plain("slip-volume");
     save_checkpoint(&new);
     let command = format!("restore {}", unpack_fixture(new.directory()).display());
-    assert!(on(&new, 2, &command).contains("checkpoints of another log") && is_marked(&new));
+    assert!(on(&new, 2, &command).contains("checkpoints of another log"));
 }
 
 #[test]
@@ -55,6 +47,7 @@ fn repeated_restore_keeps_checkpoints_that_it_did_not_write() {
 fn full_backup_of_another_founding_is_left_out() {
     let mut lost = plain("slip-foundings");
     let [old, new] = ["old", "new"].map(|name| {
+        on(&lost, 0, "create");
         start(&mut lost);
         append(&lost, &format!("{name}\n"));
         let series = lost.directory().join(name);

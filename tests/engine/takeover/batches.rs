@@ -4,7 +4,6 @@ use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use plimsoll::engine::{Engine, SafeBatch, SafeRecord, SubmitFate, Takeover};
-use plimsoll::node::Node;
 use plimsoll::types::Stamp;
 
 use super::fixture::POISON;
@@ -46,7 +45,7 @@ impl Engine for ParallelEngine {
 #[test]
 fn batches_are_bounded_and_other_threads_read_them() {
     let cluster = with_streams("batches", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let mut options = node.takeover_options();
     options.batch_records = 0;
     assert!(Takeover::new(options.clone()).unwrap_err().to_string().starts_with("`batch_records` is 0; give 1 to"));

@@ -84,7 +84,7 @@ fn restored_tables(backup: &Path, has_loss: bool) -> Digest {
 
 #[test]
 fn wrapped_log_restarts_takes_a_new_member_and_is_backed_up() {
-    let mut cluster = with_choice("bundles-wrapped", 3, true);
+    let cluster = with_choice("bundles-wrapped", 3, true);
     let mut running = members(&cluster);
     let mut records = 0;
     while (1..=3).any(|id| first_segment(&cluster, id).exists()) {
@@ -97,7 +97,6 @@ fn wrapped_log_restarts_takes_a_new_member_and_is_backed_up() {
 
     // The declaration is in no log now, but only in their bases.
     fs::remove_dir_all(&cluster.config(NodeId(3)).data_dir).unwrap();
-    cluster.reconfigure(NodeId(3), |config| config.join = true).unwrap();
     running = members(&cluster);
     leader(&running);
     assert_printed(&run(&cluster, NODE, &["members", "replace", "3"]), 0, &[]);
@@ -214,8 +213,8 @@ fn database_moves_to_a_cluster_with_bundles_and_back() {
                 config.engine.bundles = has_bundles;
             };
             cluster.reconfigure(id, choose).unwrap();
-            assert_printed(&run_step(1, "import", &cluster, id, &backup), 0, &["(1 file, "]);
         }
+        assert_printed(&run_step(1, "import", &cluster, NODE, &backup), 0, &["(1 file, "]);
         if has_bundles {
             assert_sound_with_version_5(&cluster, 1);
         }

@@ -67,7 +67,7 @@ fn store_beside_the_streams_keeps_its_keys_and_frees_its_room() {
 #[test]
 fn status_names_a_store_that_is_in_the_way_or_too_long() {
     let cluster = with_streams("takeover-store-named", small(1, 3));
-    let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let says = |text: &str| overview(&cluster).problems().iter().any(|line| line.contains(text));
     // A program of an earlier release has begun the store.
     open(&cluster, 0).read().unwrap();
@@ -107,7 +107,7 @@ fn log_that_drops_its_oldest_keeps_records_from_the_first_save_on() {
 #[test]
 fn first_save_overrides_an_earlier_command_to_drop_the_oldest() {
     let cluster = with_streams("takeover-told-oldest", small(1, 1));
-    let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let mut client = Client::connect(cluster.client_options()).unwrap();
     client.change_charter(SHARD, client::CharterChange::DropOldest, PATIENCE).unwrap();
     let members = [Member::beside(node.takeover_options())];
@@ -119,7 +119,7 @@ fn first_save_overrides_an_earlier_command_to_drop_the_oldest() {
 fn engine_that_cannot_save_runs_on_a_log_that_drops_its_oldest() {
     for panics in [false, true] {
         let cluster = dropping_oldest("takeover-no-save");
-        let node = plimsoll::node::Node::start(cluster.config(NODE).clone()).unwrap();
+        let node = cluster.embed(NODE).unwrap();
         let tables = Observed { lacks_save: true, panics_in_save: panics, ..Observed::default() };
         let members = [Member::with_tables(node.takeover_options(), tables)];
         for records in 1..=LAP as u64 {

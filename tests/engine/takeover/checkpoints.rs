@@ -2,7 +2,6 @@
 
 use plimsoll::CheckpointStore;
 use plimsoll::engine::{Bookmark, EngineState, SubmitRefusal, TakeoverOptions};
-use plimsoll::node::Node;
 use plimsoll::node::survivor::{self, SurvivorOptions};
 use plimsoll::types::Stamp;
 
@@ -98,7 +97,7 @@ fn engine_that_saves_for_longer_than_its_timeout_keeps_the_lead() {
 #[test]
 fn records_commit_while_a_pinned_view_is_written() {
     let cluster = with_streams("takeover-pinned", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let tables = Observed { pins_views: true, blocks: Some("write"), ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
     commit(&members, 1, 5, 10);
@@ -118,7 +117,7 @@ fn records_commit_while_a_pinned_view_is_written() {
 #[test]
 fn failure_is_reported_while_a_pinned_view_is_written() {
     let cluster = with_streams("takeover-pinned-failure", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let tables = Observed { pins_views: true, blocks: Some("write"), ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
     commit(&members, 1, 1, 10);
@@ -133,7 +132,7 @@ fn failure_is_reported_while_a_pinned_view_is_written() {
 #[test]
 fn durable_tables_continue_without_a_copy_unless_they_are_too_old() {
     let cluster = with_streams("takeover-durable", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let start = |tables| [Member::with_tables(node.takeover_options(), tables)];
     let members = start(Observed { bookmark: Some(Bookmark::default()), ..Observed::default() });
     commit(&members, 1, 5, 10);
@@ -252,7 +251,7 @@ fn node_replaces_a_checkpoint_that_its_engine_finds_damaged() {
 fn checkpoint_follows_a_full_disk_and_is_backed_up_from_a_log_that_drops_its_oldest() {
     let mut cluster = with_streams("takeover-full-disk", small(1, 2));
     cluster.reconfigure(NODE, |config| config.log.reclaim = plimsoll::log::Reclaim::Oldest).unwrap();
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let tables = Observed { pins_views: true, lacks_space: true, ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
     commit(&members, 1, 5, 10);
@@ -309,7 +308,7 @@ fn long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream() {
 #[test]
 fn save_that_finds_its_disk_full_is_repeated() {
     let cluster = with_streams("takeover-full-save", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let members = [Member::with_tables(node.takeover_options(), Observed { lacks_space: true, ..Observed::default() })];
     commit(&members, 1, 5, 10);
     members[0].takeover.request_checkpoint();
@@ -321,7 +320,7 @@ fn save_that_finds_its_disk_full_is_repeated() {
 fn backup_of_a_stopped_node_has_the_checkpoint_although_the_log_drops_its_oldest() {
     let mut cluster = with_streams("takeover-stopped-oldest", small(1, 1));
     cluster.reconfigure(NODE, |config| config.log.reclaim = plimsoll::log::Reclaim::Oldest).unwrap();
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let members = [Member::with_tables(node.takeover_options(), Observed::default())];
     commit(&members, 0, 5, 10);
     members[0].takeover.request_checkpoint();

@@ -21,7 +21,11 @@ impl Engine for Journal {
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let node = Node::start(Config::load("node.toml".as_ref())?)?;
+    let config = Config::load("node.toml".as_ref())?;
+    if std::env::args().any(|argument| argument == "--create") {
+        Node::create_empty(&config, false)?;
+    }
+    let node = Node::start(config)?;
     let takeover = Takeover::new(node.takeover_options())?;
     takeover.start(Journal(Vec::new()))?;
     if let Some(epoch) = takeover.wait_until_leading(Duration::from_secs(60)) {

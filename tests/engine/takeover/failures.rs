@@ -137,8 +137,7 @@ fn signal(child: &KillOnDrop, signal: Signal) {
 #[test]
 fn killed_engine_is_replaced_and_status_sees_every_engine() {
     let mut cluster = running("takeover-killed", 3);
-    await_problems(&cluster, &[]);
-    assert_eq!(overview(&cluster).describe_engines(), None, "the cluster has never had a takeover");
+    await_problems(&cluster, &["no_engine"]);
 
     // Node 3 is a third copy.
     let members = [Member::attach(&cluster, 2, |_| {})];
@@ -269,6 +268,7 @@ fn engine_fails_when_its_node_returns_with_another_history() {
     wait_for("a watermark", || raw.poll(drop) > 0 && raw.watermark().timestamp.0 > 0);
     cluster.kill(NODE).unwrap();
     std::fs::remove_dir_all(&cluster.config(NODE).data_dir).unwrap();
+    plimsoll::Node::create_empty(cluster.config(NODE), false).unwrap();
     cluster.start(NODE).unwrap();
     wait_for("the raw stream's refusal", || raw.reattach().is_err_and(|it| it.to_string().contains("founded anew")));
     let failure = wait_for_some("the failure", || members[0].takeover.failure()).to_string();

@@ -211,7 +211,7 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn start(cluster: &Cluster, id: u32, tune: impl FnOnce(&mut TakeoverOptions)) -> Member {
-        let node = Node::start(cluster.config(NodeId(id)).clone()).unwrap();
+        let node = cluster.embed(NodeId(id)).unwrap();
         let mut options = node.takeover_options();
         tune(&mut options);
         let mut member = Member::beside(options);

@@ -67,8 +67,7 @@ fn start_engine(cluster: &Cluster, id: u32) -> TakeoverProcess {
 fn every_engine_begins_with_the_database_also_on_an_emptied_node() {
     let mut cluster = with_sockets("import-all", 3);
     let database = database(&cluster, "database", "100");
-    let ids = [1, 2, 3].map(|id| imported(&cluster, id, &database));
-    assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
+    imported(&cluster, 2, &database);
     fs::remove_dir_all(&database).unwrap();
     cluster.start_all().unwrap();
     let mut engines = Vec::from([1, 2, 3].map(|id| start_engine(&cluster, id)));
@@ -83,7 +82,6 @@ fn every_engine_begins_with_the_database_also_on_an_emptied_node() {
     engines.pop();
     cluster.kill(emptied).unwrap();
     fs::remove_dir_all(&cluster.config(emptied).data_dir).unwrap();
-    cluster.reconfigure(emptied, |config| config.join = true).unwrap();
     cluster.start(emptied).unwrap();
     let mut engine = start_engine(&cluster, 3);
     assert_eq!(engine.ask("await 0"), "at 0");
@@ -109,27 +107,17 @@ fn durable_engine_gets_a_bookmark_of_the_new_cluster_without_a_record() {
 }
 
 #[test]
-fn nodes_with_other_files_or_none_stay_apart() {
-    let mut cluster = with_sockets("import-apart", 3);
-    let right = database(&cluster, "right", "100");
-    assert_ne!(imported(&cluster, 1, &right), imported(&cluster, 2, &database(&cluster, "wrong", "200")));
-    cluster.start_all().unwrap();
-    for (id, reason) in [(NodeId(2), "two clusters have one name"), (NodeId(3), "the shared settings differ")] {
-        let log = std::fmt::from_fn(|f| write!(f, "a rejection: {}", cluster.all_log_tails()));
-        wait_for(log, || cluster.log(id).contains(reason) && cluster.log(NODE).contains(reason));
-    }
-    for id in [NodeId(2), NodeId(3)] {
-        cluster.kill(id).unwrap();
-        assert!(!cluster.log(id).contains("leads term"), "{}", cluster.all_log_tails());
-        fs::remove_dir_all(&cluster.config(id).data_dir).unwrap();
-    }
-    assert!(!cluster.log(NODE).contains("leads term"), "{}", cluster.all_log_tails());
-
-    for id in [2, 3] {
-        imported(&cluster, id, &right);
-    }
+fn engines_load_nothing_after_a_refused_import() {
+    let mut cluster = with_sockets("import-refused", 3);
+    cluster.skip_create();
+    assert_refused(&import(&cluster, 1, &cluster.directory().join("missing")), &["cannot read"]);
     cluster.start_all().unwrap();
     let mut engine = start_engine(&cluster, 2);
+    assert_eq!(engine.ask("await 0"), "at 0");
+
+    cluster.kill(NODE).unwrap();
+    imported(&cluster, 1, &database(&cluster, "right", "100"));
+    cluster.start(NODE).unwrap();
     assert_eq!((engine.next_line().as_str(), engine.ask("count 101").as_str()), ("loaded 100", "at 101"));
 }
 
@@ -137,8 +125,11 @@ fn nodes_with_other_files_or_none_stay_apart() {
 fn engine_waits_for_a_lost_checkpoint_instead_of_beginning_empty() {
     let mut cluster = with_sockets("import-lost", 2);
     let database = database(&cluster, "database", "100");
-    for id in [1, 2] {
-        imported(&cluster, id, &database);
+    imported(&cluster, 1, &database);
+    cluster.start_all().unwrap();
+    cluster.await_leaders().unwrap();
+    for id in cluster.ids() {
+        cluster.kill(id).unwrap();
     }
     fs::remove_dir_all(cluster.config(NODE).checkpoints()).unwrap();
     cluster.start(NODE).unwrap();
@@ -201,7 +192,7 @@ fn unfit_configurations_and_used_directories_are_refused() {
     let changes: [(Change, &str); 3] = [
         (|config| config.engine.streams = false, "engine.streams"),
         (|config| config.log.reclaim = Reclaim::Oldest, "log.reclaim"),
-        (|config| config.join = true, "join"),
+        (|config| config.members[0].role = plimsoll::config::MemberRole::Learner, "a learner"),
     ];
     for (change, key) in changes {
         let mut config = cluster.config(NODE).clone();
@@ -209,7 +200,7 @@ fn unfit_configurations_and_used_directories_are_refused() {
         let error = Node::import(&database, &config, false).unwrap_err();
         assert!(matches!(error, ImportError::Config(_)) && error.to_string().contains(key), "{error}");
     }
-    drop(Node::start(cluster.config(NODE).clone()).unwrap());
+    drop(cluster.embed(NODE).unwrap());
     imported(&cluster, 2, &database);
     for id in [1, 2] {
         assert_refused(&import(&cluster, id, &database), &["already holds a log; nothing was changed"]);
@@ -238,7 +229,7 @@ fn interrupted_import_starts_no_node_and_can_be_repeated() {
     let database = database(&cluster, "database", "100");
     drop(long_import(&cluster, &database, "first"));
     fs::remove_file(database.join("first")).unwrap();
-    assert_refused(&command(&cluster, 1, &["node"]).output().unwrap(), &["has not finished", "`plimsoll import`"]);
+    assert_refused(&command(&cluster, 1, &["node"]).output().unwrap(), &["has not finished", "`import`"]);
 
     let mut changed = long_import(&cluster, &database, "second");
     fs::File::options().append(true).open(database.join(TABLE)).unwrap().write_all(b"0").unwrap();
@@ -251,5 +242,5 @@ fn interrupted_import_starts_no_node_and_can_be_repeated() {
     assert!(store.directory().join("founding").exists());
     assert_eq!(fs::read_dir(store.directory()).unwrap().count(), 2, "the remains are deleted");
     assert_eq!(fs::read_to_string(store.newest().unwrap().unwrap().path().join(TABLE)).unwrap(), "1000");
-    drop(Node::start(cluster.config(NODE).clone()).unwrap());
+    drop(cluster.embed(NODE).unwrap());
 }

@@ -46,7 +46,6 @@ mod wrong_transactions;
 
 use plimsoll::engine::{StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverErrorKind, TakeoverOptions};
 use plimsoll::limits::RECORD_BYTES_MAX;
-use plimsoll::node::Node;
 use plimsoll::types::Stamp;
 
 use self::fixture::{Counter, Member, POISON, assert_equal_tables, commit, leader};
@@ -117,7 +116,9 @@ fn late_engine_starts_from_a_peers_checkpoint() {
     let cluster = with_streams("takeover-late", small(3, 3));
     // The third shard is no stream. It must not keep the log from wrapping around.
     let two_streams = |options: &mut TakeoverOptions| options.streams = 2;
-    let mut members = vec![Member::start(&cluster, 1, two_streams), Member::start(&cluster, 2, two_streams)];
+    let mut members = Vec::from([1, 2, 3].map(|id| Member::start(&cluster, id, two_streams)));
+    wait_for("a leading engine", || members.iter().any(|member| member.takeover.leading().is_some()));
+    members.pop();
     commit(&members, 1, 200, LONG_BYTES);
     members.push(Member::start(&cluster, 3, two_streams));
     assert_equal_tables(&members, 200);
@@ -204,7 +205,7 @@ fn engine_and_node_in_separate_processes_survive_each_other() {
 #[test]
 fn mistakes_are_named() {
     let cluster = with_streams("takeover-mistakes", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let refusal = |change: fn(&mut TakeoverOptions)| {
         let mut options = node.takeover_options();
         change(&mut options);
@@ -250,6 +251,7 @@ fn documented_example_runs() {
     let source = include_str!("documented.rs").replace("pub(crate) ", "");
     assert!(include_str!("../../../docs/engines.md").contains(&format!("```rust,no_run\n{source}```")));
     let cluster = with_streams("takeover-documented", small(1, 1));
+    cluster.create().unwrap();
     std::fs::copy(cluster.config_path(NODE), cluster.directory().join("node.toml")).unwrap();
     let output = std::process::Command::new(std::env::current_exe().unwrap())
         .args(["takeover::documented_example", "--exact", "--nocapture", "--ignored"])

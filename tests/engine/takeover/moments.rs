@@ -60,9 +60,13 @@ fn assert_serves(cluster: &Cluster, expected: Digest) {
 /// Restores a node of a new cluster from each copy.
 fn restored(copies: &[&Path], arguments: &str) -> Cluster {
     let cluster = with_streams("moment", ClusterOptions { capacity_mib: 128, ..small(copies.len() as u32, 2) });
-    for (id, copy) in cluster.ids().into_iter().zip(copies) {
-        plimsoll(0, &format!("restore {} --config {} {arguments}", copy.display(), cluster.config_path(id).display()));
-    }
+    let command = |copy: &Path| {
+        format!("restore {} --config {} {arguments}", copy.display(), cluster.config_path(NODE).display())
+    };
+    let moments = copies.iter().map(|copy| plimsoll(0, &format!("{} --dry-run", command(copy))));
+    let moments: Vec<_> = moments.map(|text| text.lines().next().map(str::to_owned)).collect();
+    assert!(moments.iter().all(|moment| *moment == moments[0]), "{moments:?}");
+    plimsoll(0, &command(copies[copies.len() - 1]));
     cluster
 }
 
@@ -153,8 +157,7 @@ fn single_backup_restores_a_stamp_before_its_checkpoint() {
     let new = with_streams("refused", small(1, 2));
     let command = format!("restore {} --config {} --through 99/5", single.display(), new.config_path(NODE).display());
     assert!(plimsoll(2, &command).contains("it has the stamps from 0/0 to"));
-    assert!(new.config(NODE).data_dir.join("restoring").exists());
-    assert!(plimsoll(2, &format!("node --config {}", new.config_path(NODE).display())).contains("has not finished"));
+    assert!(!new.config(NODE).data_dir.exists());
 }
 
 /// Gives an early backup the second stream of a later backup, as release 0.1.2 could when the lead moved meanwhile.

@@ -17,7 +17,7 @@ also_with_bundles!(
 #[test]
 fn engine_loads_the_newest_checkpoint_that_it_accepts_or_reads_the_whole_log() {
     let cluster = with_streams("takeover-formats", small(1, 2));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let start = |format| [Member::with_tables(node.takeover_options(), Observed { format, ..Observed::default() })];
     let mut client = Client::connect(cluster.client_options()).unwrap();
     let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
@@ -51,7 +51,7 @@ fn engine_loads_the_newest_checkpoint_that_it_accepts_or_reads_the_whole_log() {
 fn stop_ends_a_batch_and_stores_its_bookmark() {
     const RECORDS: usize = 600;
     let cluster = with_streams("takeover-cut-off", small(1, 1));
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let start = |tables| [Member::with_tables(node.takeover_options(), tables)];
     let first = start(Observed::default());
     let stamps = commit(&first, 0, RECORDS, 10);
@@ -92,6 +92,7 @@ fn checkpoint_of_a_cluster_with_another_name_is_not_loaded() {
         config.data_dir.set_extension("other");
     };
     cluster.reconfigure(NODE, other).unwrap();
+    Node::create_empty(cluster.config(NODE), false).unwrap();
     commit(&[Member::start(&cluster, 1, |_| {})], 0, 20, 10);
     std::fs::rename(foreign, cluster.config(NODE).checkpoints().join("0000000009")).unwrap();
 
@@ -100,7 +101,7 @@ fn checkpoint_of_a_cluster_with_another_name_is_not_loaded() {
     assert!(member.takeover.failure().unwrap().to_string().contains("belongs to another cluster"));
     drop(member);
 
-    let node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let ring = Attachment::embedded(&node.attach_point(), options(&cluster, 8)).unwrap();
     let refusal = plimsoll::Replica::new([ring], 1 << 20).resume().unwrap_err();
     assert!(refusal.to_string().contains("belongs to another cluster"), "{refusal}");
@@ -117,6 +118,7 @@ fn node_refuses_the_checkpoints_of_an_earlier_cluster_with_its_name() {
     let volume = cluster.directory().join("volume");
     std::fs::rename(config.checkpoints(), &volume).unwrap();
     std::fs::remove_dir_all(&config.data_dir).unwrap();
+    Node::create_empty(config, false).unwrap();
     save_and_stop(&cluster, has_label);
     drop(Node::start(config.clone()).unwrap());
 
@@ -147,6 +149,7 @@ fn joining_node_uses_a_kept_volume_only_if_it_is_from_its_cluster() {
     for is_own in [true, false] {
         let mut cluster = with_streams("takeover-kept-volume", small(3, 1));
         super::fixture::start_with_sockets(&mut cluster);
+        cluster.await_leaders().unwrap();
         let config = cluster.config(NODE).clone();
         let store = CheckpointStore::new(config.checkpoints());
         let label = store.directory().join("founding");
@@ -164,8 +167,7 @@ fn joining_node_uses_a_kept_volume_only_if_it_is_from_its_cluster() {
         std::fs::remove_dir_all(&config.data_dir).unwrap();
         std::fs::create_dir(&config.data_dir).unwrap();
         std::os::unix::fs::symlink(&volume, store.directory()).unwrap();
-        cluster.reconfigure(NODE, |config| config.join = true).unwrap();
-        let _node = Node::start(cluster.config(NODE).clone()).unwrap();
+        let _node = cluster.embed(NODE).unwrap();
         if !is_own {
             assert!(store.newest().unwrap().is_none());
             save();
@@ -201,7 +203,7 @@ fn running_node_sets_foreign_checkpoints_aside() {
     let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
     let label = store.directory().join("founding");
     save_and_stop(&cluster, || label.exists());
-    let _node = Node::start(cluster.config(NODE).clone()).unwrap();
+    let _node = cluster.embed(NODE).unwrap();
     let aside = store.newest().unwrap().unwrap().path().with_extension("of-1234567800000007");
     std::fs::write(label.with_extension("foreign"), FOREIGN_LABEL).unwrap();
     std::fs::rename(label.with_extension("foreign"), &label).unwrap();

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 
 use plimsoll::engine::SubmitFate;
-use plimsoll::node::Node;
 
 use super::fixture::{Member, assert_equal_tables, commit, has_logged, leader, record_log};
 use super::small;
@@ -42,7 +41,7 @@ fn engine_waits_for_a_late_repair() {
     for id in 1..=3 {
         set_first_byte(&cluster, id, 0);
     }
-    let start_node = |id| Node::start(cluster.config(NodeId(id)).clone()).unwrap();
+    let start_node = |id| cluster.embed(NodeId(id)).unwrap();
     let members = [Member::start(&cluster, 1, |_| {})];
     let _second = start_node(2);
     let third = start_node(3);

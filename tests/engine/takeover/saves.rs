@@ -151,7 +151,7 @@ fn command_waits_for_a_checkpoint_of_each_engine() {
 #[test]
 fn panic_in_save_ends_the_takeover_and_the_request() {
     let cluster = with_streams("takeover-save-panic", small(1, 1));
-    let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let members =
         [Member::with_tables(node.takeover_options(), Observed { panics_in_save: true, ..Observed::default() })];
     // The trial with empty tables has panicked, too.
@@ -164,7 +164,7 @@ fn panic_in_save_ends_the_takeover_and_the_request() {
 fn scratch_file_gets_a_warning_at_the_start_and_fails_no_checkpoint() {
     record_log();
     let cluster = with_streams("takeover-scratch-file", small(1, 1));
-    let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let tables = Observed { leaves_scratch_file: true, ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
     wait_for("the warning", || has_logged(&["tmp lies outside of the checkpoint's directory, and is deleted"]));
@@ -176,7 +176,7 @@ fn scratch_file_gets_a_warning_at_the_start_and_fails_no_checkpoint() {
 #[test]
 fn checkpoint_that_load_has_changed_is_replaced() {
     let cluster = with_streams("takeover-taken-files", small(1, 1));
-    let node = plimsoll::Node::start(cluster.config(NODE).clone()).unwrap();
+    let node = cluster.embed(NODE).unwrap();
     let start =
         || [Member::with_tables(node.takeover_options(), Observed { takes_files: true, ..Observed::default() })];
     let first = start();

@@ -57,12 +57,26 @@ impl Deployment {
         }
         let node = script(&cluster, cluster.program(), NODE_USER, NODE_UNIT);
         cluster.set_program(&node);
+        cluster.skip_create();
         let engine = script(&cluster, &std::env::current_exe().unwrap(), ENGINE_USER, ENGINE_UNIT);
         Some(Deployment { cluster, engine })
     }
 
     fn start_engine(&self, id: u32) -> TakeoverProcess {
         TakeoverProcess::start(&self.engine, &self.cluster, id)
+    }
+
+    /// Runs `plimsoll create` as the node's user.
+    fn create(&self) {
+        let mut create = Command::new(self.cluster.program());
+        assert!(
+            create
+                .args(["create", "--empty", "--config"])
+                .arg(self.cluster.config_path(NODE))
+                .status()
+                .unwrap()
+                .success()
+        );
     }
 
     /// Runs `plimsoll import` as the node's user.
@@ -108,6 +122,7 @@ fn script(cluster: &Cluster, program: &Path, user: u32, unit: &str) -> PathBuf {
 #[test]
 fn node_deletes_checkpoints_of_another_user_who_cannot_read_the_log() {
     let Some(mut deployment) = Deployment::new("users-delete", 1) else { return };
+    deployment.create();
     deployment.cluster.start(NODE).unwrap();
     let mut engine = deployment.start_engine(1);
     assert_eq!(engine.next_line(), "loaded nothing");
@@ -134,6 +149,7 @@ fn closed_data_directory_refuses_the_takeover_with_a_remedy() {
     let Some(mut deployment) = Deployment::new("users-closed", 1) else { return };
     let data_dir = deployment.cluster.config(NODE).data_dir.clone();
     set_mode(&data_dir, 0o700);
+    deployment.create();
     deployment.cluster.start(NODE).unwrap();
     let refusal = deployment.start_engine(1).next_line();
     assert!(
@@ -149,6 +165,7 @@ fn closed_data_directory_refuses_the_takeover_with_a_remedy() {
 fn node_opens_a_data_directory_that_it_creates() {
     let Some(mut deployment) = Deployment::new("users-created", 1) else { return };
     deployment.cluster.reconfigure(NODE, |config| config.data_dir.push("below/data")).unwrap();
+    deployment.create();
     deployment.cluster.start(NODE).unwrap();
     let mut engine = deployment.start_engine(1);
     assert_eq!(engine.next_line(), "loaded nothing");
@@ -165,10 +182,8 @@ fn checkpoints_pass_between_users_and_nodes() {
     assert!(refusal.contains(&format!("cannot read {}/{TABLE}: Permission denied", database.display())), "{refusal}");
     let owner = format!("{NODE_USER}:{NODE_USER}");
     assert!(Command::new("chown").args(["--recursive", &owner]).arg(&database).status().unwrap().success());
-    for id in deployment.cluster.ids() {
-        let output = deployment.import(id, &database);
-        assert!(output.status.success(), "{output:?}");
-    }
+    let output = deployment.import(NODE, &database);
+    assert!(output.status.success(), "{output:?}");
     deployment.cluster.start_all().unwrap();
     let mut engine = deployment.start_engine(1);
     assert_eq!(engine.next_line(), "loaded 100");

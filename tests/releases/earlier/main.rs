@@ -69,6 +69,10 @@ fn today() -> &'static Path {
 fn cluster(program: &Path, options: &ClusterOptions) -> Cluster {
     let cluster = Cluster::new(program, &cluster_dir("release"), options).unwrap();
     configuration::remove_later_keys(&cluster);
+    if program != today() {
+        // The release's nodes found their cluster by themselves.
+        cluster.skip_create();
+    }
     cluster
 }
 

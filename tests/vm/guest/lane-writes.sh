@@ -33,6 +33,7 @@ append() {
 # trace RECORDS: starts the node, traces six appends, and kills it. The log must then have this many records.
 trace() {
     : >node.log
+    if [ ! -e data ]; then plimsoll create --config node.toml >/dev/null; fi
     plimsoll node --config node.toml 2>>node.log &
     node=$!
     for _ in $(seq 60); do

@@ -50,6 +50,7 @@ for node in 1 2 3; do
         for id in 2 3; do printf '[[member]]\nid = %d\npeer = "127.0.0.1:710%d"\nclient = "127.0.0.1:720%d"\n' $id $id $id; done
     } >"$node.toml"
 done
+plimsoll create --config 2.toml >/dev/null
 status() {
     plimsoll status --config 2.toml
 }

@@ -46,12 +46,7 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let begun = Instant::now();
     let RestoreArguments { directory, through, .. } = arguments;
     let config = crate::places::load_node(arguments.config.as_deref())?;
-    let through = through.as_deref().map(parse_moment).transpose();
-    if through.is_err() && !arguments.dry_run {
-        // The next attempt reports a failure.
-        let _ = RestorePlan::mark(&config);
-    }
-    let through = through.map_err(CommandError)?;
+    let through = through.as_deref().map(parse_moment).transpose().map_err(CommandError)?;
     let find = if arguments.dry_run { RestorePlan::new } else { RestorePlan::begin };
     let plan = with_progress("checking the backup", || find(directory, through, &config));
     let mut plan = plan.map_err(CommandError::new)?;
@@ -89,10 +84,10 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     let content = describe(&image.backup);
     with_progress(&format!("restoring {content}"), || plan.write(arguments.format)).map_err(CommandError::new)?;
     print_line(&format!(
-        "restored {content}{made} in {:.1?} to {}. Start node {} when all nodes of the cluster are restored",
+        "restored {content}{made} in {:.1?} to {}\n{}",
         begun.elapsed(),
         config.data_dir.display(),
-        config.node
+        crate::create::next_step(&config)
     ));
     if let Some(stopped) = &stopped {
         print_stopped(&image.backup, stopped);

@@ -21,18 +21,18 @@ pub(crate) enum Command {
     List(ListArguments),
     /// Add nodes to the members, and wait until every shard has them.
     ///
-    /// New voters get the log first. Start them with `join = true` in their configuration.
+    /// New voters get the log first. Start them with empty data directories.
     Add(AddArguments),
     /// Remove voters or learners from the members, and wait until every shard has done so
     Remove(RemoveArguments),
     /// Name all voters and learners, remove every other member, and wait until every shard has done so.
     ///
-    /// New voters get the log first. Start them with `join = true` in their configuration. The change is refused unless
+    /// New voters get the log first. Start them with empty data directories. The change is refused unless
     /// a majority of the named voters is alive.
     Set(SetArguments),
     /// Take back a node whose disk was replaced, and wait until it is complete.
     ///
-    /// Start the node with an empty data directory and `join = true`, before or after this command.
+    /// Start the node with an empty data directory, before or after this command.
     Replace(NodeArguments),
     /// Let a learner vote
     Promote(NodeArguments),
@@ -387,7 +387,7 @@ impl Change {
         }
         let absent = self.status.absent().intersection(voters.union(learners));
         if !absent.is_empty() {
-            print_error(&self.describe_absent(absent, ""));
+            print_error(&self.describe_absent(absent));
         }
         let Some(shard) = late else { return CommandResult::Passed };
         print_error(&format!(
@@ -396,10 +396,10 @@ impl Change {
         CommandResult::Failed
     }
 
-    /// Says why the leader does not hear these nodes. `guess` is added unless their release explains it.
-    fn describe_absent(&mut self, nodes: NodeSet, guess: &str) -> String {
+    /// Says why the leader does not hear these nodes.
+    fn describe_absent(&mut self, nodes: NodeSet) -> String {
         let overview = Overview::collect(&mut self.client, 0..1, GREETING_TIME);
-        describe_earlier_release(&overview, nodes).unwrap_or(format!("{}{guess}", self.status.describe_absent(nodes)))
+        describe_earlier_release(&overview, nodes).unwrap_or(self.status.describe_absent(nodes).to_string())
     }
 
     /// Changes all shards. Returns one that is not complete in time.
@@ -438,7 +438,7 @@ impl Change {
             let why = if absent.is_empty() {
                 "a shard has no leader, or a new voter is catching up; see `plimsoll status`".to_owned()
             } else {
-                self.describe_absent(absent, "; a new disk needs `join = true`")
+                self.describe_absent(absent)
             };
             let seconds = self.until.saturating_duration_since(now).as_secs();
             print_error(&format!("waiting up to {seconds} s more, as set by --within: {why}"));
@@ -475,7 +475,8 @@ impl Change {
                 let begun = if shard == ShardId(0) { "" } else { ". Other shards have begun the change" };
                 return Err(CommandError(format!(
                     "node {node} leads shard {shard}, and rejects these members: at most 15 may vote, none may be both voter \
-                     and learner, and the leader's configuration must have a [[member]] for each{begun}"
+                     and learner, the leader's configuration must have a [[member]] for each, and a founder stays a \
+                     voter until its first members have joined{begun}"
                 )));
             }
             Err(ClientError::Rejected { outcome: SubmitOutcome::Busy(_) | SubmitOutcome::Stopping, .. }) => {

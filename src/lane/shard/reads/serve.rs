@@ -102,7 +102,6 @@ impl Shard {
 }
 
 /// Answers one read if its records are in memory and the client has room. Returns whether it did.
-/// A node with entries that its leader has lost serves no records, because a leader confirms only an index.
 fn serve_read<P: Platform>(
     cx: &mut Context<P>,
     source: &mut Shard,
@@ -115,10 +114,12 @@ fn serve_read<P: Platform>(
     let first = cx.log.first(shard);
     let whole = Reply::Records { request, next: first, commit, records: &[] };
     match content {
-        ReadContent::Records if source.raft.lost_commit().is_some() => {
+        ReadContent::Records if is_untrusted(source, read) => {
             cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
             return true;
         }
+        // A founding may yet turn out to be a mistake, and its log would look like the cluster's log.
+        ReadContent::Records if source.raft.members().is_founding() => return false,
         ReadContent::Records => {}
         ReadContent::Base => return send_whole(&cx.clients, client, &whole, cx.log.shard(shard).base(), transport),
         ReadContent::Addresses => {
@@ -170,6 +171,13 @@ fn serve_read<P: Platform>(
         cx.outbox.return_pieces(pieces);
     }
     true
+}
+
+/// Returns whether the shard's answer to a read could be wrong. A node with entries that its leader has lost serves no
+/// records, because a leader confirms only an index. A suspended shard does not know where its records end.
+fn is_untrusted(source: &Shard, read: LogRead) -> bool {
+    source.raft.lost_commit().is_some()
+        || !read.wait && read.from > source.pending.applied() && source.recovery.is_suspended()
 }
 
 /// Answers a read of an unreadable entry if its repair is overdue. Returns whether it did.

@@ -174,7 +174,8 @@ impl ShardStream {
     pub(crate) fn status(&self, raft: &Raft, streams: &LaneStreams, is_stopping: bool) -> StreamStatus {
         let open = streams.published_epoch;
         let stands_at = self.position.stamp_in(open).clamp(Stamp::epoch_start(open), Stamp::epoch_end(open));
-        let is_free = !is_stopping && raft.transfer_target().is_none() && !streams.closing;
+        let is_free =
+            !is_stopping && raft.transfer_target().is_none() && !streams.closing && !raft.members().is_founding();
         StreamStatus {
             shard: self.shard,
             role: raft.role(),

@@ -57,6 +57,7 @@ pub(super) fn run(arguments: &Arguments, interrupt: &Interrupt) -> Result<Comman
     };
     let shape = ClusterOptions { segment_mib: 8, capacity_mib: 64, preallocate: true, tune, ..Default::default() };
     let cluster = arguments.cluster.create("demo", shape)?;
+    cluster.create().map_err(CommandError::context("creating the cluster"))?;
     let (sender, events) = channel();
     let demo = BankDemo {
         arguments,
