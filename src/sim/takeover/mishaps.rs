@@ -13,11 +13,13 @@ const MISHAP_TIMEOUTS_MAX: u64 = 40;
 /// Election timeouts for which all engines stay away at the end. Nothing may move in their second half.
 const ALL_AWAY_TIMEOUTS: u64 = 30;
 
-/// The end of the leading engine after all other faults. Unless it is restarted, it stays as it is until another engine
-/// has committed a record.
+/// The end of the leading engine after all other faults. Unless it is restarted or only resigns, it stays as it is until
+/// another engine has committed a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LastMishap {
     Restart,
+    /// The tenure ends, as after a lost record. The engine keeps its lease, so its node does not cut the epoch for it.
+    Resign,
     /// All engines are killed, and return much later.
     KillAll,
     Stop,
@@ -28,12 +30,12 @@ pub(super) enum LastMishap {
 
 impl LastMishap {
     pub(super) fn draw(plan: &Plan, random: &mut Random) -> LastMishap {
-        use LastMishap::{Freeze, Hang, Kill, KillAll, Restart, Stop};
+        use LastMishap::{Freeze, Hang, Kill, KillAll, Resign, Restart, Stop};
         if plan.changes_members || plan.voters == 1 {
             // A single voter may be left.
-            *random.pick(&[Restart, KillAll])
+            *random.pick(&[Restart, Resign, KillAll])
         } else {
-            *random.pick(&[Restart, KillAll, Stop, Kill, Freeze, Hang])
+            *random.pick(&[Restart, Resign, KillAll, Stop, Kill, Freeze, Hang])
         }
     }
 }
@@ -44,7 +46,7 @@ impl SimTakeovers {
         let (Some(mishap), Some(process)) = (self.last_mishap.take(), &mut self.processes[node]) else { return };
         env.record_event(node, TraceEvent::Mishap { name: "has its last mishap" });
         self.last_record = None;
-        if !matches!(mishap, LastMishap::Restart | LastMishap::KillAll) {
+        if !matches!(mishap, LastMishap::Restart | LastMishap::Resign | LastMishap::KillAll) {
             self.away = Some(node);
         }
         match mishap {
@@ -54,9 +56,9 @@ impl SimTakeovers {
                 self.kill_all(env, away_ns);
                 self.stillness = Some((env.now_ns + away_ns / 2..env.now_ns + away_ns, None));
             }
-            LastMishap::Stop => {
+            LastMishap::Resign | LastMishap::Stop => {
                 let mut ledger = lock(&process.state.ledger);
-                ledger.is_stopping = true;
+                ledger.is_stopping = mishap == LastMishap::Stop;
                 ledger.revoke(&process.state.streams);
             }
             LastMishap::Freeze => process.frozen_until_ns = u64::MAX,
