@@ -22,7 +22,8 @@ impl Plan {
     pub(super) fn founder(&self) -> Option<usize> {
         let random = &mut Random::new(self.seed ^ 0x6372_6561);
         let has_scenario = self.has_drill() || self.has_growth_drill() || self.graph.is_some() || self.is_rack;
-        let is_suitable = self.nodes > 1 && self.lanes == 1 && self.misconfigured.is_none() && !has_scenario;
+        let is_plain = self.lanes == 1 && self.misconfigured.is_none() && !has_scenario;
+        let is_suitable = self.nodes > 1 && self.faults != 0 && is_plain;
         (is_suitable && random.chance(RUNS_PPM)).then(|| random.below(self.voters as u64) as usize)
     }
 }
