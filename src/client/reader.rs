@@ -189,7 +189,7 @@ impl Reader {
 
     /// Returns the index for [`Reader::seek`] if the last read has failed at entries that a restore has lost.
     pub fn index_after_loss(&self) -> Option<Index> {
-        self.cursor.lost_through.map(Index::next).filter(|next| *next > self.position())
+        self.cursor.index_after_loss()
     }
 
     /// Gives up the next record if the last read has failed because no reachable node has a whole copy of it. Returns

@@ -170,6 +170,11 @@ impl Cursor {
         self.next
     }
 
+    /// The index after the entries that a restore has lost, if the cursor has failed at them.
+    pub(super) fn index_after_loss(&self) -> Option<Index> {
+        self.lost_through.map(Index::next).filter(|next| *next > self.next)
+    }
+
     /// Whether the last entry belongs to a record of which more parts are expected.
     pub(super) fn is_within_record(&self) -> bool {
         self.parts.is_incomplete()

@@ -432,6 +432,11 @@ impl Replica {
         self.is_resumed_too_old = false;
     }
 
+    /// Returns a shard whose reader has failed at entries that a restore has lost, and the index after these entries.
+    pub(crate) fn index_after_loss(&self) -> Option<(ShardId, Index)> {
+        self.readers.iter().find_map(|reader| Some((reader.shard(), reader.tail.cursor.index_after_loss()?)))
+    }
+
     /// Stops reading a shard after [`TailError::Damaged`]. The other shards are read on.
     pub(crate) fn suspend(&mut self, shard: ShardId) {
         let at = shard.0 as usize;

@@ -236,7 +236,9 @@ impl<E: Engine> ApplyThread<'_, E> {
             Err(TailError::Damaged(entry)) => self.await_repair(entry),
             Err(TailError::Read(ReadError::Compacted { shard, first })) => self.resume(shard, first)?,
             Err(TailError::Read(error)) => {
-                if !self.loader.choice.on_unreadable() || self.search_origin()? != FoundOrigin::Checkpoint {
+                if let Some((shard, first)) = self.replica.index_after_loss().filter(|_| shared.options.checkpoints) {
+                    self.resume(shard, first)?;
+                } else if !self.loader.choice.on_unreadable() || self.search_origin()? != FoundOrigin::Checkpoint {
                     return Err(TakeoverErrorKind::MissingRecords.error(error.to_string()));
                 }
             }

@@ -5,12 +5,13 @@ use std::os::unix::fs::FileExt as _;
 
 use plimsoll::engine::SubmitFate;
 
-use super::fixture::{Member, assert_equal_tables, commit, has_logged, leader, record_log};
+use super::fixture::{Member, assert_equal_tables, commit, has_logged, leader, record_log, start_with_sockets};
 use super::small;
+use crate::series::plimsoll;
 use crate::support::wait_for;
 use crate::*;
 
-also_with_bundles!(engine_waits_for_a_late_repair);
+also_with_bundles!(engine_waits_for_a_late_repair, joining_nodes_fetch_the_checkpoint_that_covers_a_lost_entry);
 
 const NEEDLE: &[u8] = b"a transaction that is damaged on all nodes";
 
@@ -22,17 +23,21 @@ fn set_first_byte(cluster: &Cluster, id: u32, byte: u8) {
     fs::File::options().write(true).open(path).unwrap().write_all_at(&[byte], at as u64).unwrap();
 }
 
+fn commit_needle(members: &[Member]) {
+    wait_for("a safe transaction", || {
+        let (at, epoch) = leader(members);
+        let stamp = members[at].takeover.submit(ShardId(1), epoch, NEEDLE);
+        stamp.is_ok_and(|stamp| members[at].takeover.wait(stamp, PATIENCE) == SubmitFate::Safe)
+    });
+}
+
 #[test]
 fn engine_waits_for_a_late_repair() {
     record_log();
     let cluster = with_streams("takeover-late-repair", small(3, 2));
     let members = [1, 2, 3].map(|id| Member::start(&cluster, id, |_| {}));
     commit(&members, 1, 1, 10);
-    wait_for("a safe transaction", || {
-        let (at, epoch) = leader(&members);
-        let stamp = members[at].takeover.submit(ShardId(1), epoch, NEEDLE);
-        stamp.is_ok_and(|stamp| members[at].takeover.wait(stamp, PATIENCE) == SubmitFate::Safe)
-    });
+    commit_needle(&members);
     commit(&members, 1, 20, 5000);
     assert_equal_tables(&members, 22);
     let tables = members[0].digest();
@@ -58,4 +63,29 @@ fn engine_waits_for_a_late_repair() {
     assert_eq!(members[0].digest(), tables);
     commit(&members, 1, 1, 10);
     assert_equal_tables(&members, 23);
+}
+
+#[test]
+fn joining_nodes_fetch_the_checkpoint_that_covers_a_lost_entry() {
+    let cluster = with_streams("takeover-lost-entry", small(1, 2));
+    let config = cluster.config_path(NODE).display().to_string();
+    let members = [Member::start(&cluster, 1, |_| {})];
+    commit_needle(&members);
+    commit(&members, 1, 20, 5000);
+    plimsoll(0, &format!("checkpoint --config {config}"));
+    commit(&members, 1, 1, 10);
+    assert_equal_tables(&members, 22);
+    let tables = members[0].digest();
+    drop(members);
+    set_first_byte(&cluster, 1, 0);
+    let backup = cluster.directory().join("backup");
+    let from = cluster.config(NODE).data_dir.display();
+    plimsoll(0, &format!("backup {} --from {from} --config {config}", backup.display()));
+
+    let mut restored = with_streams("takeover-lost-entry-restored", small(3, 2));
+    plimsoll::node::Node::restore(&backup, restored.config(NODE), false).unwrap();
+    start_with_sockets(&mut restored);
+    let members = [2, 3].map(|id| Member::attach(&restored, id, |_| {}));
+    assert_equal_tables(&members, 22);
+    assert!(members.iter().all(|member| member.digest() == tables));
 }

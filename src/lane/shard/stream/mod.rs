@@ -32,6 +32,8 @@ pub(crate) struct ShardStream {
     scanned: Index,
     /// The last scanned entry that is no no-op.
     last_used: Index,
+    /// A scanned stand-in for a lost entry, until the node has requested a checkpoint that covers it.
+    stand_in: Option<Index>,
     /// No scanned record has a later stamp.
     last_record: Stamp,
     /// The bound on the records at the last drop. A transaction reader needs it to pass over a dropped promise.
@@ -181,6 +183,10 @@ impl ShardStream {
         if has_moved {
             self.publish(table);
         }
+        if let Some(lost) = self.stand_in.take() {
+            // No engine can read past it, and only the restored node has a checkpoint from the start.
+            streams.covers(log, self.shard, lost);
+        }
         self.reported = self.scanned.min(commit);
         self.scanned >= commit
     }
@@ -208,6 +214,8 @@ impl ShardStream {
                     }
                     take(&mut self.position, &control, header);
                     moved = true;
+                } else if header.lost_through().is_some() {
+                    self.stand_in = Some(Index(header.index));
                 }
             };
             let count = if let Span::Ready { count, .. } = log.span(shard, next, APPEND_BYTES_MAX) {
