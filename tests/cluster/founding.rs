@@ -200,3 +200,13 @@ fn joined_node_refuses_another_value_of_streams() {
     cluster.reconfigure(THREE, |config| config.engine.streams = true).unwrap();
     assert!(printed(&run(&cluster, THREE, &["node"], ""), 2).contains("engine.streams = false"));
 }
+
+#[test]
+fn directory_of_a_waiting_node_gives_no_backup() {
+    let mut cluster = unfounded("waiting-backup");
+    cluster.start_all().unwrap();
+    await_findings(&cluster, &[("no_cluster", &[])]);
+    cluster.kill(ONE).unwrap();
+    let refused = crate::survivors::back_up_disk(&cluster, &cluster.directory().join("backup"), &[]);
+    assert!(printed(&refused, 2).contains("volume is mounted"));
+}

@@ -53,6 +53,12 @@ pub fn back_up(config: &Config, options: &SurvivorOptions, directory: &Path) -> 
     let mut report = StoppedNode::of_node(logs[0].node.0);
     let mut logs = read_logs(config, data_dir.as_ref(), logs, &mut report)?;
     let mut shards = plan_shards(config, options, &mut logs)?;
+    if report.damage.is_empty() && shards.iter().all(|shard| shard.found.last.index == Index::ZERO) {
+        // Its restore would found an empty cluster, whose first `load` empties the engine's tables.
+        let what = "has no entries, so its node has never copied the data of a cluster";
+        let advice = "Check that its volume is mounted, or back up another node";
+        return Err(format!("the log of node {} {what}. {advice}", report.node));
+    }
     output.charters = shards.iter().map(|shard| shard.found.charter).collect();
     let first_of_kafka = charters::first_of_kafka(&output.charters, config.first_reserved_shard().0);
     output.alignment = CatalogAlignment::new(first_of_kafka..config.shards);
