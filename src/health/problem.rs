@@ -79,7 +79,7 @@ problems! {
     NoEngine Outage "no_engine" "has no leading engine, so no transaction commits. Start an engine beside a voter, or see the logs of the engines"
     NoLeaderReached Unknown "no_leader_reached" "may or may not commit: no leader with a majority was reached. Check the nodes that do not answer, and the way to them"
 
-    SecondFounding NodeOutage "second_founding" "has founded a cluster that has taken no record, and a peer belongs to another cluster of the same name. Only one node may run `create`, `restore` or `import`. Unless this is that node, stop it, empty its data_dir, and start it again"
+    SecondFounding NodeOutage "second_founding" "has founded a cluster that has taken no record, and a peer belongs to another cluster of the same name. Keep the cluster that has records, or else one of the foundings. Stop each other founder, mount its volume or empty its data_dir, and start it again"
     AwaitsCluster NodeOutage "awaits_cluster" "has an empty data directory, and has not met its cluster. If it had data, mount its volume, and restart it. Otherwise its log says why it does not connect"
     EntriesLost NodeOutage "entries_lost" "holds committed entries that the leader lacks, and no longer follows it. Keep its data directory; its log names the entries"
     DiskStalled NodeOutage "disk_stalled" "has a disk that has finished no write for an election timeout. See `dmesg` there"

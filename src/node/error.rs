@@ -54,7 +54,7 @@ pub enum StartError {
     )]
     LogLost { path: PathBuf, lane: LaneId },
     /// The data directory cannot be used.
-    #[error("{path}: {action}: {error}")]
+    #[error("{path}: {action}: {error}{}", advise_owner(.error))]
     DataDir {
         path: PathBuf,
         action: &'static str,
@@ -133,6 +133,11 @@ impl StartError {
     pub(super) fn data_dir(path: &Path, action: &'static str, error: io::Error) -> StartError {
         StartError::DataDir { path: path.to_owned(), action, error }
     }
+}
+
+fn advise_owner(error: &io::Error) -> &'static str {
+    let advice = "; run this as the node's user. If another user has made the files, pass them on with `chown -R`";
+    if error.kind() == io::ErrorKind::PermissionDenied { advice } else { "" }
 }
 
 fn describe_listen(address: &Address, purpose: &str, error: &io::Error) -> String {
