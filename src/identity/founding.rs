@@ -79,7 +79,7 @@ pub struct FoundingState {
     pub(crate) rival: Option<(NodeId, FoundingId)>,
     /// Whether a peer has rejected this directory as an older copy. Peers remember runs from before the founding too,
     /// so that does not show that the cluster exists, and the other nodes may still found it.
-    is_older_copy: bool,
+    pub(crate) is_older_copy: bool,
     /// Peers that have exchanged a greeting with this process, accepted or not.
     greeted: NodeSet,
     /// Peers that ran the last release when they connected last.

@@ -48,6 +48,11 @@ pub trait LaneHost {
         false
     }
 
+    /// Returns whether a peer has rejected this node's data directory, because it has met a later one.
+    fn is_older_copy(&self) -> bool {
+        false
+    }
+
     /// Returns whether this node has an empty data directory, and has not joined a founding.
     fn awaits_cluster(&self) -> bool {
         false

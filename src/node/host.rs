@@ -73,6 +73,10 @@ impl LaneHost for NodeHost {
         self.peers.founding.rival().is_some()
     }
 
+    fn is_older_copy(&self) -> bool {
+        self.peers.founding.is_older_copy()
+    }
+
     fn awaits_cluster(&self) -> bool {
         self.peers.founding.stage() == FoundingStage::Waiting
     }

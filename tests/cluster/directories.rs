@@ -86,6 +86,14 @@ fn an_older_copy_of_a_data_directory_is_rejected_by_its_peers() {
         ledger.load(4, |ledger| ledger.acknowledged.len() >= acknowledged);
     });
     restore(&mut cluster, node, &older, leader);
+    // The peers may have replaced its entries after a loss.
+    let read = crate::survivors::run(
+        &cluster,
+        leader,
+        &["read", "--stale", "--node", &node.to_string(), "--timeout", "2"],
+        "",
+    );
+    assert!(!read.status.success() && read.stdout.is_empty(), "{read:?}");
     // The other two nodes keep committing, and no record is lost.
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|&id| id != node).collect();
     ledger.load(4, |ledger| ledger.acknowledged.len() >= acknowledged + 50);

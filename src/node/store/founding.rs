@@ -328,6 +328,10 @@ impl SharedFounding {
         self.lock().state.stage
     }
 
+    pub(crate) fn is_older_copy(&self) -> bool {
+        self.lock().state.is_older_copy
+    }
+
     /// Returns the level that this process uses.
     pub(crate) fn level(&self) -> LevelStanding {
         self.lock().state.saved.level

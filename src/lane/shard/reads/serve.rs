@@ -114,7 +114,7 @@ fn serve_read<P: Platform>(
     let first = cx.log.first(shard);
     let whole = Reply::Records { request, next: first, commit, records: &[] };
     match content {
-        ReadContent::Records if is_untrusted(source, read) => {
+        ReadContent::Records if is_untrusted(cx, source, read) => {
             cx.clients.answer(client, request, Outcome::Busy(BusyReason::Damaged));
             return true;
         }
@@ -174,9 +174,11 @@ fn serve_read<P: Platform>(
 }
 
 /// Returns whether the shard's answer to a read could be wrong. A node with entries that its leader has lost serves no
-/// records, because a leader confirms only an index. A suspended shard does not know where its records end.
-fn is_untrusted(source: &Shard, read: LogRead) -> bool {
+/// records, because a leader confirms only an index. A node that its peers reject never learns of such a loss. A
+/// suspended shard does not know where its records end.
+fn is_untrusted<P: Platform>(cx: &Context<P>, source: &Shard, read: LogRead) -> bool {
     source.raft.lost_commit().is_some()
+        || source.raft.leader().is_none() && cx.host().is_older_copy()
         || !read.wait && read.from > source.pending.applied() && source.recovery.is_suspended()
 }
 
