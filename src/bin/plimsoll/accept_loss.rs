@@ -50,6 +50,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
              them: pass that node's newest checkpoint to `plimsoll import` for a cluster with a new name"
         )));
     }
+    if let Some(node) = shown.values().find_map(|loss| loss.reader_on) {
+        return Err(CommandError(format!(
+            "an engine or another program at node {node} has read entries that the log has lost; nothing has changed. \
+             Save what you need of its tables, stop it, move its durable tables away, and repeat this command"
+        )));
+    }
     if !arguments.yes && is_interactive() && !ask("Go on without these entries, for good?")? {
         return Err(CommandError::new("not confirmed; nothing has changed"));
     }

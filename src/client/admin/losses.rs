@@ -26,6 +26,9 @@ pub struct PossibleLoss {
     /// A node whose engine's checkpoint covers lost entries. Such a loss cannot be accepted, because that engine would
     /// skip the new entries at their indexes.
     pub checkpoint_on: Option<NodeId>,
+    /// A node at which an engine or another reader has read lost entries, and waits for more. Such a loss cannot be
+    /// accepted until that program has stopped, for the same reason.
+    pub reader_on: Option<NodeId>,
     name: u64,
 }
 
@@ -34,8 +37,18 @@ impl PossibleLoss {
         let LossReport { name, reached, doubtful, .. } = report;
         let reached = (reached > 0).then_some(Index(reached));
         let checkpoint_on = (report.saved > report.last_index).then_some(node);
+        let reader_on = (report.read > report.last_index).then_some(node);
         let last = report.last();
-        report.exists().then_some(PossibleLoss { node, shard, last, reached, voters: doubtful, checkpoint_on, name })
+        report.exists().then_some(PossibleLoss {
+            node,
+            shard,
+            last,
+            reached,
+            voters: doubtful,
+            checkpoint_on,
+            reader_on,
+            name,
+        })
     }
 }
 
@@ -47,6 +60,7 @@ impl fmt::Display for PossibleLoss {
             Some(reached) => write!(f, "The later entries up to index {reached} at least are lost")?,
             None => write!(f, "If node {voters} had later entries, they are lost")?,
         }
+        self.reader_on.map_or(Ok(()), |node| write!(f, ". A program at node {node} has read lost entries"))?;
         self.checkpoint_on.map_or(Ok(()), |node| write!(f, ". A checkpoint on node {node} covers lost entries"))
     }
 }
@@ -54,12 +68,14 @@ impl fmt::Display for PossibleLoss {
 impl Client {
     /// Lets a node go on after a loss from [`Overview::possible_losses`](super::overview::Overview::possible_losses).
     /// It needs no leader. Returns false, and changes nothing, if the node no longer reports that very loss, or a
-    /// [checkpoint](PossibleLoss::checkpoint_on) covers lost entries.
+    /// [checkpoint](PossibleLoss::checkpoint_on) or a [reader](PossibleLoss::reader_on) has lost entries.
     ///
     /// # Errors
     /// If the node does not answer within `timeout`, or the client is no operator.
     pub fn accept_loss(&mut self, loss: &PossibleLoss, timeout: Duration) -> Result<bool, ClientError> {
-        let &PossibleLoss { node, shard, name, checkpoint_on: None, .. } = loss else { return Ok(false) };
+        let &PossibleLoss { node, shard, name, checkpoint_on: None, reader_on: None, .. } = loss else {
+            return Ok(false);
+        };
         match self.request(node, shard, after(timeout), |request| Request::AcceptLoss { request, shard, name })? {
             Response::Outcome(Outcome::Accepted) => Ok(true),
             Response::Outcome(Outcome::Invalid) => Ok(false),

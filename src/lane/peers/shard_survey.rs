@@ -96,11 +96,11 @@ struct PendingLoss {
 
 impl PendingLoss {
     /// Describes the loss. A floor with a real index is the last entry of a log that has answered earlier.
-    fn report(&self, floor: EntryId, Index(saved): Index) -> LossReport {
+    fn report(&self, floor: EntryId, Index(saved): Index, Index(read): Index) -> LossReport {
         let RoundEnd { last, doubtful, .. } = self.end;
         let was_seen = floor > last && (last.index.next().0..u64::MAX).contains(&floor.index.0);
         let reached = if was_seen { floor.index.0 } else { 0 };
-        LossReport { name: self.name, last_term: last.term.0, last_index: last.index.0, reached, doubtful, saved }
+        LossReport { name: self.name, last_term: last.term.0, last_index: last.index.0, reached, doubtful, saved, read }
     }
 }
 
@@ -167,7 +167,8 @@ impl ShardSurvey {
         let awaited = self.awaited(shard, cx);
         shard.recovery.await_nodes(awaited);
         let saved = cx.streams.as_ref().map_or(Index::ZERO, |streams| streams.table.saved(shard.id));
-        shard.recovery.await_consent(self.loss.map(|loss| loss.report(shard.raft.floor(), saved)).unwrap_or_default());
+        let report = self.loss.map(|loss| loss.report(shard.raft.floor(), saved, shard.reads.furthest_reader()));
+        shard.recovery.await_consent(report.unwrap_or_default());
         if shard.recovery.is_recovering() && self.loss.is_none() && ticks > WARNING_TICKS {
             let has_no_voter = awaited.intersection(shard.raft.members().electors()).is_empty();
             self.note(SurveyBranch::NonVoterAwaited, has_no_voter && !awaited.is_empty());

@@ -21,6 +21,8 @@ pub(crate) struct LossReport {
     pub(crate) doubtful: NodeSet,
     /// The last index that a checkpoint on this node covers.
     pub(crate) saved: u64,
+    /// The last index that an engine or another client has read, of those that wait for more at this node.
+    pub(crate) read: u64,
 }
 
 impl LossReport {

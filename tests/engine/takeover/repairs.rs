@@ -7,11 +7,15 @@ use plimsoll::engine::SubmitFate;
 
 use super::fixture::{Member, assert_equal_tables, commit, has_logged, leader, record_log, start_with_sockets};
 use super::small;
-use crate::series::plimsoll;
+use crate::series::{command, plimsoll};
 use crate::support::wait_for;
 use crate::*;
 
-also_with_bundles!(engine_waits_for_a_late_repair, joining_nodes_fetch_the_checkpoint_that_covers_a_lost_entry);
+also_with_bundles!(
+    engine_waits_for_a_late_repair,
+    joining_nodes_fetch_the_checkpoint_that_covers_a_lost_entry,
+    loss_is_not_accepted_beside_an_engine_that_has_applied_it
+);
 
 const NEEDLE: &[u8] = b"a transaction that is damaged on all nodes";
 
@@ -88,4 +92,33 @@ fn joining_nodes_fetch_the_checkpoint_that_covers_a_lost_entry() {
     let members = [2, 3].map(|id| Member::attach(&restored, id, |_| {}));
     assert_equal_tables(&members, 22);
     assert!(members.iter().all(|member| member.digest() == tables));
+}
+
+#[test]
+fn loss_is_not_accepted_beside_an_engine_that_has_applied_it() {
+    let mut cluster = with_streams("takeover-applied-loss", small(1, 2));
+    start_with_sockets(&mut cluster);
+    let members = [Member::attach(&cluster, 1, |_| {})];
+    commit(&members, 1, 5, 10);
+    let data_dir = cluster.config(NODE).data_dir.clone();
+    let older = data_dir.with_extension("older");
+    cluster.kill(NODE).unwrap();
+    assert!(std::process::Command::new("cp").arg("-a").args([&data_dir, &older]).status().unwrap().success());
+    cluster.start(NODE).unwrap();
+    commit(&members, 1, 5, 10);
+    assert_equal_tables(&members, 10);
+    cluster.kill(NODE).unwrap();
+    fs::remove_dir_all(&data_dir).unwrap();
+    fs::rename(older, data_dir).unwrap();
+    cluster.start(NODE).unwrap();
+
+    let accept = format!("accept-loss --config {}", cluster.config_path(NODE).display());
+    wait_for("the node to know of the engine", || {
+        let shown = command(&format!("{accept} --dry-run")).output().unwrap();
+        String::from_utf8_lossy(&shown.stdout).contains("A program at node 1 has read lost entries")
+    });
+    assert!(plimsoll(2, &accept).contains("stop it"));
+    drop(members);
+    wait_for("the consent", || command(&accept).output().unwrap().status.success());
+    assert_equal_tables(&[Member::attach(&cluster, 1, |_| {})], 5);
 }

@@ -237,10 +237,11 @@ impl Overview {
                 let report = self.reports.get(&(node, shard));
                 losses.extend(report.and_then(|report| PossibleLoss::of(node, shard, report.loss)));
             }
-            // One checkpoint forbids the consent of all nodes.
+            // One checkpoint or reader forbids the consent of all nodes.
             let checkpoint_on = losses[first..].iter().find_map(|loss: &PossibleLoss| loss.checkpoint_on);
+            let reader_on = losses[first..].iter().find_map(|loss| loss.reader_on);
             for loss in &mut losses[first..] {
-                loss.checkpoint_on = checkpoint_on;
+                (loss.checkpoint_on, loss.reader_on) = (checkpoint_on, reader_on);
             }
         }
         losses

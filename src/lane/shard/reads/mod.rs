@@ -108,6 +108,11 @@ impl Reads {
         self.ready.len() + self.awaiting_commit.len() + self.indexes.len()
     }
 
+    /// Returns the highest index after which a client waits for records.
+    pub(crate) fn furthest_reader(&self) -> Index {
+        self.awaiting_commit.iter().map(|read| read.from.previous()).max().unwrap_or_default()
+    }
+
     /// Whether a read waits for the disk, or for its client to take earlier replies.
     pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
