@@ -6,6 +6,8 @@ use clap::Command;
 const EXAMPLES: &[&str] = &[
     "local --tls --kafka",
     "local --engine bank",
+    "create --config /etc/plimsoll/node.toml",
+    "create --empty --config /etc/plimsoll/node.toml",
     "node --config /etc/plimsoll/node.toml",
     "append --shard 0 --input records.txt",
     "append --shard 1 --input records.txt --resume",
