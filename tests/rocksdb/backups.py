@@ -83,7 +83,8 @@ def check_restore(copies, stamp, digest):
         planned = subprocess.check_output([arguments.plimsoll, "restore", copy, "--dry-run", *restore], text=True)
         moments.add(planned.splitlines()[0])
     assert len(moments) == 1, moments
-    subprocess.run([arguments.plimsoll, "restore", random.choice(copies), *restore], check=True, stdout=subprocess.DEVNULL)
+    command = [arguments.plimsoll, "restore", random.choice(copies), *restore]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     for node in example.NODES:
         cluster.start(node)
     cluster.wait("a leader", lambda: any("rocksdb: leads" in it.log.read_text() for it in cluster.running.values()))
