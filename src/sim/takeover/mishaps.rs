@@ -13,8 +13,8 @@ const MISHAP_TIMEOUTS_MAX: u64 = 40;
 /// Election timeouts for which all engines stay away at the end. Nothing may move in their second half.
 const ALL_AWAY_TIMEOUTS: u64 = 30;
 
-/// The end of the leading engine after all other faults. Unless it is restarted or only resigns, it stays as it is until
-/// another engine has committed a record.
+/// The end of the leading engine after all other faults. Unless it is restarted or only resigns, it stays as it is
+/// until another engine has committed a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LastMishap {
     Restart,

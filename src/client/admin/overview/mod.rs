@@ -241,7 +241,8 @@ impl Overview {
             let checkpoint_on = losses[first..].iter().find_map(|loss: &PossibleLoss| loss.checkpoint_on);
             let reader_on = losses[first..].iter().find_map(|loss| loss.reader_on);
             for loss in &mut losses[first..] {
-                (loss.checkpoint_on, loss.reader_on) = (checkpoint_on, reader_on);
+                loss.checkpoint_on = checkpoint_on;
+                loss.reader_on = reader_on;
             }
         }
         losses
