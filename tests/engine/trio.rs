@@ -40,6 +40,11 @@ impl Trio {
         let tune = |config: &mut Config| config.engine.streams = true;
         let nodes =
             EmbeddedNodes::start(name, &ClusterOptions { lanes: shards.min(2) as u16, shards, tune, ..small() });
+        let mut client = plimsoll::Client::connect(nodes.cluster.client_options()).unwrap();
+        for shard in 0..shards {
+            // A read index waits until all nodes have joined. Before that, the leader takes no record.
+            client.read_index(ShardId(shard), PATIENCE).unwrap();
+        }
         let mut engine = Trio { nodes, clients: BTreeMap::new(), events: Vec::new(), shards, deferred_bytes_max };
         engine.start_stopped();
         engine.poll_until("every shard has a leader", |engine| (0..shards).all(|shard| engine.leader(shard).is_some()));
