@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::node::tls::authority::Authority;
 use crate::raft::Role;
 use crate::security::Credentials;
-use crate::types::{LaneId, NodeId, ShardId};
+use crate::types::{Index, LaneId, NodeId, ShardId};
 
 /// Time within which started nodes must answer and elect leaders.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,6 +100,8 @@ pub struct Cluster {
     nodes: Vec<NodeProcess>,
     /// Whether the next start of a node may still found the cluster.
     may_create: AtomicBool,
+    /// Whether a wait for the leaders has seen the founding's last entries commit.
+    is_founded: bool,
     _ports: ports::PortRange,
 }
 
@@ -172,6 +174,7 @@ impl Cluster {
             directory: directory.to_owned(),
             nodes,
             may_create: AtomicBool::new(true),
+            is_founded: false,
             _ports: ports,
         })
     }
@@ -326,11 +329,16 @@ impl Cluster {
     /// Fails if a node exits, or after a minute. The error ends with the last log lines of all nodes.
     pub fn await_leaders(&mut self) -> io::Result<Vec<NodeId>> {
         let until = Instant::now() + READY_TIMEOUT;
-        (0..self.nodes[0].config.shards).map(|shard| self.await_leader(ShardId(shard), until)).collect()
+        let shards = (0..self.nodes[0].config.shards).map(ShardId);
+        let leaders = shards.map(|shard| self.await_leader(shard, until)).collect::<io::Result<_>>()?;
+        self.is_founded = true;
+        Ok(leaders)
     }
 
     fn await_leader(&mut self, shard: ShardId, until: Instant) -> io::Result<NodeId> {
         let mut client = None;
+        // The entry that the leader must have committed.
+        let mut awaited = self.is_founded.then_some(Index::ZERO);
         loop {
             self.check_running().map_err(|error| io::Error::other(format!("{error}{}", self.all_log_tails())))?;
             if client.is_none() {
@@ -342,7 +350,8 @@ impl Cluster {
             let statuses: Vec<_> = running.map(status).collect::<Option<_>>().unwrap_or_default();
             if let Some(leader) = statuses.first().and_then(|(_, status)| status.leader)
                 && statuses.iter().all(|(_, status)| status.leader == Some(leader) && status.commit.0 > 0)
-                && statuses.iter().any(|(id, status)| *id == leader && status.role == Role::Leader)
+                && let Some((_, own)) = statuses.iter().find(|(id, it)| *id == leader && it.role == Role::Leader)
+                && own.commit >= own.last.index.min(*awaited.get_or_insert(own.last.index))
             {
                 return Ok(leader);
             }
