@@ -8,6 +8,7 @@
 use super::disk::DiskState;
 use super::environment::SimEvent;
 use super::net::node_id;
+use super::oracle::ReportedOutcome;
 use super::plan::{Bounds, Fault, Plan};
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
@@ -248,8 +249,15 @@ impl LossRun {
                 let lane = self.simulator.lanes[holder].as_ref().expect("the node runs");
                 let oracle = &mut self.simulator.env.borrow_mut().oracle;
                 oracle.counts.consents += 1;
-                oracle.counts.accepted_entries +=
+                let lost =
                     oracle.shards[shard.0 as usize].forget_end(|id| lane.term_at(shard, id.index) != Some(id.term));
+                oracle.counts.accepted_entries += lost;
+                // A lost entry may have replaced a record that an older disk still has, and so have rejected it.
+                for submit in oracle.submits.iter_mut().flatten().filter(|submit| lost > 0 && submit.shard == shard) {
+                    if submit.reported == Some(ReportedOutcome::Rejected) {
+                        submit.reported = Some(ReportedOutcome::Unknown);
+                    }
+                }
             }
         }
     }
