@@ -21,6 +21,12 @@ fn same_seed_gives_same_run() {
     }
 }
 
+/// An operator releases the founding's entries before a store begins, and a node loses and repairs one of them.
+#[test]
+fn store_opens_after_a_release_of_no_records() {
+    assert!(clean(276_539_550_131_559, &Bounds::default()).counts.lost_ranges > 0);
+}
+
 /// This run tries to damage the batch with the bases on all three nodes, twice in a sector that holds no base.
 #[test]
 fn last_copy_of_a_base_keeps_its_whole_batch() {

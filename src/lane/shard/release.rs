@@ -8,7 +8,7 @@ use crate::lane::context::clients::{AcceptedSubmit, ClientRef};
 use crate::log::NewEntry;
 use crate::log::record::RecordKind;
 use crate::raft::Role;
-use crate::types::{Acks, Index, Timestamp};
+use crate::types::{Acks, Index, Purpose, Timestamp};
 use crate::wire::client::{BusyReason, Outcome};
 
 /// Continues the releases that wait, and removes those that have ended.
@@ -43,6 +43,12 @@ impl Shard {
         }
         let unfinished_parts = self.large_record.as_ref().map_or(0, |record| record.appended_parts() as u64);
         let through = through.min(Index(last.0 - unfinished_parts));
+        // A node that has lost and repaired a no-op takes it for a record. If it dropped that entry, a later owner
+        // could not read its shard from the beginning.
+        let is_unused = self.keeper.in_force().purpose == Purpose::Open
+            && !cx.log.shard(self.id).holds_state()
+            && cx.log.shard(self.id).last_record_through(through) == Index::ZERO;
+        let through = if is_unused { Index::ZERO } else { through };
         let term = self.raft.term();
         self.continue_release(cx, ReleaseRequest { client, request, term, through, is_rounded: false });
     }

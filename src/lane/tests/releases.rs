@@ -84,6 +84,18 @@ fn idle_shard_does_not_keep_a_released_log_full() {
     }
 }
 
+#[test]
+fn release_before_the_first_record_frees_nothing() {
+    let mut bench = Bench::with_shards(1, 1, 4).elected();
+    bench.send(ALICE, &[Request::Submit(submit(1, b"the first record"))]);
+    bench.run_and_receive(ALICE);
+    for (through, released) in [(1, 0), (2, 2)] {
+        bench.send(ALICE, &[Request::Release { request: 2, shard: ShardId(0), through: Index(through) }]);
+        assert!(matches!(bench.run_and_receive(ALICE)[..], [(2, Outcome::Committed { .. })]));
+        assert_eq!(bench.lane.log().shard(ShardId(0)).released(), Index(released));
+    }
+}
+
 /// The second answer said "released before", but nothing had committed the first release.
 #[test]
 fn release_is_not_reported_before_it_commits() {
