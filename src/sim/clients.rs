@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::committed::EntryContent;
 use super::environment::{ClientInput, Environment, NodeInput, SimEvent};
 use super::net::{node_id, node_index};
-use super::oracle::{EntryContent, IndexRead, ReportedOutcome, SubmitRecord};
+use super::oracle::{IndexRead, ReportedOutcome, SubmitRecord};
 use crate::io::ClientId;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record;

@@ -1,8 +1,28 @@
 //! The committed entries of a shard, as the oracle knows them.
 
 use super::oracle::CommittedEntry;
-use crate::log::record::FLAG_CONTINUES;
+use crate::log::record::{FLAG_CONTINUES, RecordHeader};
 use crate::types::{EntryId, Index};
+
+/// The content of an entry as its header describes it. The payload's checksum stands for the payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct EntryContent {
+    pub(super) payload_crc: u32,
+    pub(super) len_bytes: u32,
+    pub(super) session: u64,
+    pub(super) serial: u64,
+    pub(super) timestamp: u64,
+    pub(super) epoch: u32,
+    pub(super) kind: u8,
+    pub(super) flags: u8,
+}
+
+impl EntryContent {
+    pub(super) fn of(header: &RecordHeader) -> EntryContent {
+        let RecordHeader { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags, .. } = *header;
+        EntryContent { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags }
+    }
+}
 
 /// The entries that have committed during a run.
 #[derive(Clone, Debug)]

@@ -5,39 +5,19 @@
 
 use std::collections::BTreeMap;
 
-use super::committed::CommittedLog;
+use super::committed::{CommittedLog, EntryContent};
 use super::counts::RunCounts;
 use super::disk::SimDisk;
 use super::plan::Plan;
 use crate::io::ClientId;
 use crate::log::Log;
 use crate::log::Reclaim;
-use crate::log::record::{FLAG_BUNDLE, FLAG_MORE, RecordHeader, RecordKind, STATE_SESSION};
+use crate::log::record::{FLAG_BUNDLE, FLAG_MORE, RecordKind, STATE_SESSION};
 use crate::raft::{Message, Role};
 use crate::types::{EntryId, Index, ShardId, Stamp, Term};
 use crate::wire;
 use crate::wire::client::ShardStatus;
 use crate::wire::founding::FoundingNote;
-
-/// The content of an entry as its header describes it. The payload's checksum stands for the payload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct EntryContent {
-    pub(super) payload_crc: u32,
-    pub(super) len_bytes: u32,
-    pub(super) session: u64,
-    pub(super) serial: u64,
-    pub(super) timestamp: u64,
-    pub(super) epoch: u32,
-    pub(super) kind: u8,
-    pub(super) flags: u8,
-}
-
-impl EntryContent {
-    pub(super) fn of(header: &RecordHeader) -> EntryContent {
-        let RecordHeader { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags, .. } = *header;
-        EntryContent { payload_crc, len_bytes, session, serial, timestamp, epoch, kind, flags }
-    }
-}
 
 /// A committed entry. Its content can become known later than its commit.
 #[derive(Clone, Copy, Debug)]
@@ -304,6 +284,10 @@ impl Oracle {
                 to + 1
             ));
         }
+        // A vote counts for nobody once both the voter and the candidate have lost its term.
+        self.votes.retain(|&(of, term, voter), to| {
+            (of, voter) != (shard, node) || term <= status.term.max(self.observed[*to][shard.0 as usize].announced_term)
+        });
     }
 
     /// Checks the state of a node after a turn. Returns the range of entries that it newly reports as committed.

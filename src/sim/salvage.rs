@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::committed::EntryContent;
 use super::disk::SimDisk;
-use super::oracle::EntryContent;
 use super::proofs::POOL;
 use super::simulator::Simulator;
 use crate::io::pool::BufferPool;

@@ -24,7 +24,13 @@ fn same_seed_gives_same_run() {
 /// An operator releases the founding's entries before a store begins, and a node loses and repairs one of them.
 #[test]
 fn store_opens_after_a_release_of_no_records() {
-    assert!(clean(276_539_550_131_559, &Bounds::default()).counts.lost_ranges > 0);
+    assert!(clean(276_539_550_131_559, &Bounds::default()).counts.repairs > 0);
+}
+
+/// A node without a journal loses a vote, and the candidate's disk is replaced before any other node hears of the term.
+#[test]
+fn vote_for_a_replaced_candidate_may_be_given_again() {
+    assert!(clean(212_002_229_016_786, &Bounds::default()).counts.lost_votes > 0);
 }
 
 /// This run tries to damage the batch with the bases on all three nodes, twice in a sector that holds no base.

@@ -7,8 +7,9 @@ use std::ops::RangeInclusive;
 use super::record_of;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::{FLAG_CONTINUES, FLAG_MORE, RecordKind, WRITER_SESSION, payload_crc};
+use crate::sim::committed::EntryContent;
 use crate::sim::environment::Environment;
-use crate::sim::oracle::{EntryContent, Oracle};
+use crate::sim::oracle::Oracle;
 use crate::sim::plan::Plan;
 use crate::types::{EntryId, Epoch, ShardId};
 
