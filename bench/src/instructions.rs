@@ -14,6 +14,7 @@ use plimsoll::client::Client;
 use plimsoll::config::Spin;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::local::{Cluster, ClusterOptions};
+use plimsoll::os::shell::shell_word;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -101,9 +102,9 @@ fn write_launcher(directory: &Path) -> io::Result<PathBuf> {
     let (launcher, plimsoll) = (directory.join("launcher"), std::env::current_exe()?.with_file_name("plimsoll"));
     let script = format!(
         "#!/bin/sh\nexport PLIMSOLL_DISK=blocking\n\
-         exec valgrind --tool=callgrind --toggle-collect='{TURN}' --callgrind-out-file='{}/count.%p' '{}' \"$@\"\n",
-        directory.display(),
-        plimsoll.display()
+         exec valgrind --tool=callgrind --toggle-collect='{TURN}' --callgrind-out-file={}/count.%p {} \"$@\"\n",
+        shell_word(directory),
+        shell_word(plimsoll)
     );
     std::fs::write(&launcher, script)?;
     std::fs::set_permissions(&launcher, Permissions::from_mode(0o700))?;

@@ -19,6 +19,7 @@ use std::path::Path;
 use rustix::process::{getegid, geteuid, getgroups};
 
 use super::{AtPath as _, CheckpointStore};
+use crate::os::shell::shell_word;
 use crate::types::ClusterId;
 
 const PERMISSIONS: u32 = 0o777;
@@ -90,9 +91,10 @@ impl CheckpointStore {
         let visible = self.directory.ancestors().find(|path| path.symlink_metadata().is_ok());
         match visible.filter(|visible| *visible != self.directory) {
             Some(closed) if closed.join(".").metadata().is_err() => format!(
-                "user {user} may not enter {0}. Run the engine in the node's group, and run `chmod g+x {0}`; a unit \
+                "user {user} may not enter {}. Run the engine in the node's group, and run `chmod g+x {}`; a unit \
                  needs StateDirectoryMode=0710",
-                closed.display()
+                closed.display(),
+                shell_word(closed)
             ),
             _ => format!(
                 "run the engine (user {user}) in the node's group, give that directory to the node's user, and restart \

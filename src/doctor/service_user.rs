@@ -14,6 +14,7 @@ use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use super::machine::Machine;
 use super::{Report, unit};
 use crate::config::Config;
+use crate::os::shell::shell_word;
 
 /// The user of the packaged units.
 const SERVICE_USER: &str = "plimsoll";
@@ -71,10 +72,8 @@ fn check_as(user: &User, config: &Config, file: &Path) -> io::Result<Vec<String>
     let read = [file].into_iter().chain(secrets.map(AsRef::as_ref)).filter(|path| is_denied(path, Access::READ_OK));
     let name = &user.name;
     let describe = |verb: &str, path: &Path| {
-        let path = path.display();
-        format!(
-            "the user {name} cannot {verb} {path}; run `chown -R {name} {path}`, and check the directories above it"
-        )
+        let command = format!("chown -R {} {}", shell_word(name), shell_word(path));
+        format!("the user {name} cannot {verb} {}; run `{command}`, and check the directories above it", path.display())
     };
     let mut faults: Vec<String> = read.map(|path| describe("read", path)).collect();
     // systemd gives the state directory to the user at each start.

@@ -8,6 +8,7 @@ use super::machine::{Machine, parse_list};
 use super::topology::peer_cards;
 use crate::config::{Config, LinkKind, UdpConfig};
 use crate::link::udp::buffer_limit_bytes;
+use crate::os::shell::shell_word;
 
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) {
     if config.is_none_or(|config| config.links.contains(&LinkKind::Udp)) {
@@ -66,7 +67,8 @@ fn busy_poll(machine: &Machine, cards: &[String], config: Option<&Config>, repor
                 topic,
                 format!("lanes poll {card}, which still interrupts for each packet"),
                 format!(
-                    "echo 2 > /sys/class/net/{card}/napi_defer_hard_irqs; echo 20000 > /sys/class/net/{card}/gro_flush_timeout"
+                    "echo 2 > /sys/class/net/{0}/napi_defer_hard_irqs; echo 20000 > /sys/class/net/{0}/gro_flush_timeout",
+                    shell_word(card)
                 ),
             ),
             None if cards.is_empty() => report.ok(topic, "lanes poll their sockets; member.peer is on no card"),
@@ -78,7 +80,7 @@ fn busy_poll(machine: &Machine, cards: &[String], config: Option<&Config>, repor
         report.suboptimal(
             topic,
             format!("{card} defers its interrupts: packets wait for a timer unless lanes poll it with cpu.busy_poll"),
-            format!("echo 0 > /sys/class/net/{card}/napi_defer_hard_irqs"),
+            format!("echo 0 > /sys/class/net/{}/napi_defer_hard_irqs", shell_word(card)),
         );
     } else if config.is_some_and(|config| config.cpu.busy_poll) {
         report.ok(topic, "lanes never block");
@@ -107,7 +109,8 @@ fn interrupts(machine: &Machine, cards: &[String], cores: &[usize], report: &mut
         let on_lanes = numbers.iter().filter_map(targets).filter(|it| !parse_list(it).is_disjoint(&lanes)).count();
         if on_lanes > 0 {
             let found = format!("{on_lanes} of {} interrupts of {card} arrive on the lanes' cores", numbers.len());
-            report.suboptimal(topic, found, format!("/usr/share/doc/plimsoll/examples/nic.sh {card} {other}"));
+            let advice = format!("/usr/share/doc/plimsoll/examples/nic.sh {} {other}", shell_word(card));
+            report.suboptimal(topic, found, advice);
         } else if !numbers.is_empty() {
             report.ok(topic, format!("no interrupt of {card} arrives on the lanes' cores"));
         }

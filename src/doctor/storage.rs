@@ -14,6 +14,7 @@ use crate::disk::geometry::DeviceGeometry;
 use crate::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
 use crate::disk::write_latency::WriteLatency;
 use crate::disk::{BACKEND_VARIABLE, DiskBackend};
+use crate::os::shell::shell_word;
 use crate::types::LaneId;
 
 const LASTING: Duration = Duration::from_millis(800);
@@ -128,7 +129,7 @@ pub(super) fn directory(
         return;
     }
     if rustix::fs::access(&existing, rustix::fs::Access::WRITE_OK).is_err() {
-        let advice = format!("chown plimsoll {shown}, or set another data_dir");
+        let advice = format!("chown plimsoll {}, or set another data_dir", shell_word(&existing));
         report.missing(topic, format!("{shown} is not writable"), advice);
         if topic == "data_dir" {
             report.unmet.push(format!("data_dir {}: this user cannot write to {shown}", path.display()));
@@ -249,7 +250,7 @@ pub(super) fn disk_queue(machine: &Machine, shown: &str, number: u64, report: &m
     match parse_choice(&scheduler) {
         "none" | "" => report.ok("scheduler", format!("{name}: none")),
         chosen => {
-            let advice = format!("echo none > /sys/block/{name}/queue/scheduler");
+            let advice = format!("echo none > /sys/block/{}/queue/scheduler", shell_word(&name));
             report.suboptimal("scheduler", format!("{name}: {chosen}"), advice);
         }
     }

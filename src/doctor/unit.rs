@@ -3,6 +3,7 @@
 use super::Report;
 use super::machine::Machine;
 use crate::config::{Config, LinkKind};
+use crate::os::shell::shell_word;
 
 const UNIT: &str = "plimsoll.service";
 
@@ -32,7 +33,7 @@ pub(super) fn examine(machine: &Machine, config: &Config, report: &mut Report) {
         if is_met {
             report.ok("unit", format!("{unit} allows {name}"));
         } else {
-            let directory = format!("/etc/systemd/system/{unit}.d");
+            let directory = shell_word(format!("/etc/systemd/system/{unit}.d"));
             report.missing(
                 "unit",
                 format!("{unit} lacks the drop-in {name}.conf"),

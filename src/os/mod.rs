@@ -15,6 +15,7 @@ pub(crate) mod heap;
 pub(crate) mod pci;
 pub(crate) mod random;
 pub mod reactor;
+pub mod shell;
 pub(crate) mod socket_holder;
 pub(crate) mod spin;
 mod start_affinity;

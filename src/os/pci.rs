@@ -5,6 +5,8 @@ use std::path::Path;
 
 use rustix::fs::{Access, access};
 
+use super::shell::shell_word;
+
 /// Drivers that give a card to DPDK alone.
 pub(crate) const USER_DRIVERS: [&str; 3] = ["vfio-pci", "uio_pci_generic", "igb_uio"];
 
@@ -53,10 +55,13 @@ pub(crate) fn check_card(root: &Path, address: &str, has_huge_pages: bool) -> Re
     }
     if vendor.trim() == VENDOR_MELLANOX {
         let found = format!("is a ConnectX card with {driver}, but DPDK needs the kernel's driver for it");
-        return problem(&found, &format!("dpdk-devbind.py --bind=mlx5_core {address}"));
+        return problem(&found, &format!("dpdk-devbind.py --bind=mlx5_core {}", shell_word(address)));
     }
     if !USER_DRIVERS.contains(&driver.as_str()) {
-        let advice = format!("modprobe vfio-pci; dpdk-devbind.py --bind=vfio-pci {address}; the kernel loses the card");
+        let advice = format!(
+            "modprobe vfio-pci; dpdk-devbind.py --bind=vfio-pci {}; the kernel loses the card",
+            shell_word(address)
+        );
         return problem(&format!("is bound to {driver}"), &advice);
     }
     // Without an IOMMU, vfio-pci gives the group's file another name.

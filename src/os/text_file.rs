@@ -3,9 +3,12 @@
 //! Editors add byte order marks, choose their own line ends, and save UTF-16. Such a file gives the same text as a
 //! clean one. An error names the cause and the remedy, but not the file.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
+
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 
 /// Maximum length of a file that a person writes, in MiB.
 const FILE_MIB_MAX: u64 = 16;
@@ -43,11 +46,11 @@ pub(crate) fn to_plain_text(bytes: &[u8]) -> Result<Vec<u8>, String> {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err("is UTF-32; save the file with the encoding UTF-8".to_owned());
         }
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(from_utf16(bytes, u16::from_le_bytes)?),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(from_utf16(bytes, u16::from_be_bytes)?),
+        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Some(decode(bytes, UTF_16LE)?),
+        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Some(decode(bytes, UTF_16BE)?),
         _ => None,
     };
-    let bytes = decoded.as_ref().map_or(bytes, String::as_bytes);
+    let bytes = decoded.as_deref().map_or(bytes, str::as_bytes);
     let bytes = bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes);
     if bytes.contains(&0) {
         return Err("is not text; check that this is the right file, and save it with the encoding UTF-8".to_owned());
@@ -63,10 +66,8 @@ pub(crate) fn to_plain_text(bytes: &[u8]) -> Result<Vec<u8>, String> {
     Ok(text)
 }
 
-fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(to_unit)).collect();
-    let text = text.ok().filter(|_| rest.is_empty());
+fn decode<'a>(bytes: &'a [u8], encoding: &'static Encoding) -> Result<Cow<'a, str>, String> {
+    let text = encoding.decode_without_bom_handling_and_without_replacement(bytes);
     text.ok_or_else(|| "begins as UTF-16 and goes on otherwise; save the file with the encoding UTF-8".to_owned())
 }
 
@@ -123,6 +124,7 @@ mod tests {
         assert!(read_text(Path::new("/dev/zero")).unwrap_err().contains("the limit is 16 MiB"));
         assert!(to_plain_text(b"\x7fELF\0\0").unwrap_err().contains("is not text"));
         assert!(to_plain_text(b"\xff\xfea\0b").unwrap_err().contains("UTF-16"));
+        assert!(to_plain_text(b"\xff\xfe\x01\xd8a\0").unwrap_err().contains("UTF-16"), "half of a surrogate pair");
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! `doctor`: its output on this machine, as text and as JSON, and exit code 1.
 
 use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt;
 
 use plimsoll::config::{DevicePaths, LinkKind};
 use plimsoll::doctor::examine;
@@ -173,4 +174,18 @@ fn doctor_names_a_filesystem_that_is_too_small_for_the_log() {
         printed.contains(&format!("grow by {capacity_mib} MiB")) && !printed.contains("has everything"),
         "{printed}"
     );
+}
+
+#[test]
+fn advised_commands_have_each_path_as_one_word() {
+    let is_root = rustix::process::geteuid().is_root().then_some(()).ok_or("another user");
+    let Some(()) = crate::support::require("root", is_root) else { return };
+    let (mut cluster, config) = configured("doctor-words");
+    let directory = cluster.directory().to_owned();
+    std::fs::set_permissions(&directory, PermissionsExt::from_mode(0o755)).unwrap();
+    let data_dir = directory.join("my data");
+    std::fs::create_dir(&data_dir).unwrap();
+    cluster.reconfigure(NODE_1, |config| config.data_dir.clone_from(&data_dir)).unwrap();
+    let printed = run_expecting(1, &["doctor", "--config", &config, "--user", "nobody"]);
+    assert!(printed.contains(&format!("`chown -R nobody '{}'`", data_dir.display())), "{printed}");
 }

@@ -15,6 +15,7 @@ use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::log::Reclaim;
 use plimsoll::node::Config;
 use plimsoll::node::survivor::{self, SurvivorOptions};
+use plimsoll::os::shell::shell_word;
 use plimsoll::types::{KeepRule, ShardId};
 
 use self::progress::with_progress;
@@ -70,7 +71,7 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
     // A running node does not hold the lock of a copy that has replaced its directory.
     if survivor::is_stopped(&config) && !is_answering(&config) {
         let places = std::iter::once(&config.data_dir).chain(&config.log.device.0);
-        let from = Vec::from_iter(places.map(|place| format!("--from {}", place.display()))).join(" ");
+        let from = Vec::from_iter(places.map(|place| format!("--from {}", shell_word(place)))).join(" ");
         return Err(CommandError(format!(
             "node {} is stopped, so its disk may lack acknowledged records; back up a running node, or add `{from}` to \
              copy what this node has",

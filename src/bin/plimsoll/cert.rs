@@ -8,7 +8,7 @@ use plimsoll::local::program::{CommandError, CommandResult, print_line};
 use plimsoll::node::authority::{Authority, Holder, Provision, Renewal};
 use plimsoll::security::{Credentials, EXPIRY_NOTICE};
 
-use crate::common::{print_error, toml_string};
+use crate::common::print_error;
 use crate::places;
 
 /// The clients that every cluster gets, with their roles.
@@ -141,12 +141,12 @@ fn provide_client(authority: &Authority, config: &Config, client: &str, renewal:
     }
     let name = authority.name_of(client);
     if config.security.roles.contains_key(&name) {
-        print_line(&format!("# {} has its role in [security.roles] already.", toml_string(&name)));
+        print_line(&format!("# {name:?} has its role in [security.roles] already."));
         return Ok(());
     }
     let role = CLIENTS.iter().find(|(known, _)| *known == client).map_or("writer", |(_, role)| role);
     print_line("# Add this to [security.roles] of every node, and run `plimsoll reload` there:");
-    print_line(&format!("{} = \"{role}\"", toml_string(&name)));
+    print_line(&role_line(name, role));
     Ok(())
 }
 
@@ -177,17 +177,22 @@ fn provide_all(authority: &Authority, config: &Config, renewal: Renewal) -> Resu
         }
     }
     let [ca, certificate, key] =
-        [&own.authorities[0], &own.certificate, &own.key].map(|path| toml_string(&path.to_string_lossy()));
+        [&own.authorities[0], &own.certificate, &own.key].map(|path| toml::Value::from(&*path.to_string_lossy()));
     print_line(&format!(
         "# Add this to the configuration of node {}, and to those of the other nodes with their own files. Keep ca.key \
          elsewhere.\n[security]\nca = [{ca}]\ncertificate = {certificate}\nkey = {key}\nnode_name = {}\n\n[security.roles]",
         config.node,
-        toml_string(&authority.node_name())
+        toml::Value::from(authority.node_name())
     ));
     for (name, role) in roles {
-        print_line(&format!("{} = \"{role}\"", toml_string(&name)));
+        print_line(&role_line(name, role));
     }
     Ok(())
+}
+
+/// Returns the line of `[security.roles]` that gives a name its role.
+pub(crate) fn role_line(name: String, role: &str) -> String {
+    toml::Table::from_iter([(name, role.into())]).to_string().trim_end().to_owned()
 }
 
 /// Provides a certificate, and reports a renewal.

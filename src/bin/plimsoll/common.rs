@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -130,19 +130,6 @@ pub(crate) fn ask(question: &str) -> Result<bool, CommandError> {
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer).map_err(CommandError::context("reading the answer"))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
-}
-
-/// Returns text as a TOML string in double quotes.
-pub(crate) fn toml_string(text: &str) -> String {
-    // The strings of JSON are strings of TOML, except that TOML also escapes DEL.
-    serde_json::Value::from(text).to_string().replace('\x7f', "\\u007f")
-}
-
-/// Returns a path as one word for a shell.
-pub(crate) fn shell_word(path: &Path) -> String {
-    let text = printable(&path.to_string_lossy()).to_string();
-    let is_plain = text.chars().all(|letter| letter.is_alphanumeric() || "/._-+".contains(letter));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Adds bytes to a JSON object: as text under `name`, or in hex under `NAME_hex` if they are no UTF-8.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use plimsoll::address::Address;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
+use plimsoll::os::shell::shell_word;
 
-use crate::common::shell_word;
 use crate::layout::{HOW_TO_ATTACH, Layout, NodeAddresses, SOCKET_IN_FOLDER};
 
 const DATA_DIR: &str = "/var/lib/plimsoll";
@@ -69,9 +69,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         Layout { cluster, nodes, data_dir, has_tls: true, has_kafka: arguments.kafka, engine_socket, is_local: false };
     layout.write(&directory)?;
     for (id, host) in (1..).zip(&arguments.hosts) {
-        print_line(&format!("{}: for {host}", shell_word(&directory.join(format!("node{id}")))));
+        print_line(&format!("{}: for {host}", shell_word(directory.join(format!("node{id}")))));
     }
-    let [client, authority] = ["client", "authority"].map(|folder| shell_word(&directory.join(folder)));
+    let [client, authority] = ["client", "authority"].map(|folder| shell_word(directory.join(folder)));
     let (empty, instead) = match arguments.engine {
         true => (" --empty", " (`plimsoll import` keeps an existing database instead)"),
         false => ("", ""),

@@ -16,9 +16,9 @@ use plimsoll::local::program::CommandError;
 use plimsoll::node::Config;
 use plimsoll::node::authority::Authority;
 use plimsoll::security::Credentials;
+use toml::Value;
 
-use crate::cert::CLIENTS;
-use crate::common::toml_string;
+use crate::cert::{CLIENTS, role_line};
 
 /// Shards for `append`, `kv`, state machines and engines.
 const OWN_SHARDS: u32 = 8;
@@ -135,7 +135,7 @@ impl Layout {
     }
 
     fn node_text(&self, id: u32, own: &NodeAddresses) -> String {
-        let (cluster, data_dir) = (toml_string(&self.cluster), toml_string(&self.data_dir));
+        let [cluster, data_dir] = [&self.cluster, &self.data_dir].map(|text| Value::from(text.as_str()));
         let own_shards = if self.engine_socket.is_some() { ENGINE_SHARDS } else { OWN_SHARDS };
         let shards = own_shards + if self.has_kafka { KAFKA_SHARDS } else { 0 };
         let mut text = format!(
@@ -180,7 +180,7 @@ impl Layout {
             "\n# What the holder of each certificate may do. `plimsoll reload` loads changes.\n[security.roles]\n"
                 .to_owned();
         for (holder, role) in nodes.chain(CLIENTS.map(|(holder, role)| (holder.to_owned(), role))) {
-            let _ = writeln!(text, "{} = \"{role}\"", toml_string(&authority.name_of(&holder)));
+            let _ = writeln!(text, "{}", role_line(authority.name_of(&holder), role));
         }
         text
     }
@@ -190,7 +190,7 @@ impl Layout {
             (1..).zip(&self.nodes).map(|(id, node)| format!("\"{id}={}\"", node.client)).collect();
         format!(
             "# For commands and programs: give this file as --config or in PLIMSOLL_CONFIG.\ncluster = {}\nmembers = [{}]\n",
-            toml_string(&self.cluster),
+            Value::from(self.cluster.as_str()),
             members.join(", ")
         )
     }
@@ -229,7 +229,7 @@ fn engine_section(socket: &str) -> String {
          # The transactions of all streams share the entries of shard 0. The engine chooses the number of streams.\n\
          bundles = true\n\
          # An engine in another process attaches here. The directory must exist.\nsocket = {}\n",
-        toml_string(socket)
+        Value::from(socket)
     )
 }
 
@@ -237,7 +237,7 @@ fn security_section(holder: &str, authority: &Authority) -> String {
     format!(
         "\n[security]\nca = [\"ca.pem\"]\ncertificate = \"{holder}.pem\"\nkey = \"{holder}.key\"\n\
          # Only the certificates of this cluster's nodes have this name.\nnode_name = {}\n",
-        toml_string(&authority.node_name())
+        Value::from(authority.node_name())
     )
 }
 

@@ -12,10 +12,11 @@ use plimsoll::client::{Client, ClientOptions};
 use plimsoll::config::AdminAccess;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
+use plimsoll::os::shell::shell_word;
 use plimsoll::types::ShardId;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::{print_error, shell_word};
+use crate::common::print_error;
 use crate::layout::{HOW_TO_ATTACH, Layout, NodeAddresses, SOCKET_IN_FOLDER, node_file};
 use crate::places;
 

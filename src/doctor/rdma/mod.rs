@@ -5,6 +5,7 @@ use super::machine::Machine;
 use super::network::built_with;
 use crate::config::{Config, LinkKind};
 use crate::link::rdma_ports::{ListedGid, ListedPort, list_ports};
+use crate::os::shell::shell_word;
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,7 @@ fn devices(ports: &[ListedPort], report: &mut Report) -> bool {
         } else if port.is_active() {
             report.ok(topic, found);
         } else {
-            report.suboptimal(topic, found, format!("bring its interface up: rdma link show {device}"));
+            report.suboptimal(topic, found, format!("bring its interface up: rdma link show {}", shell_word(device)));
         }
     }
     ports.iter().any(|port| port.is_active() && !port.is_iwarp)
@@ -90,7 +91,8 @@ fn choice(ports: &[ListedPort], config: &Config, report: &mut Report) -> bool {
     let is_named = wanted.prefers(gid) || wanted.address.is_some() || wanted.gid_index.is_some();
     let has_rival = ports.iter().filter(|port| port.is_active() && !port.is_iwarp).count() > 1;
     if !port.is_active() {
-        let advice = format!("check its cable, and bring its interface up: rdma link show {}", port.device);
+        let advice =
+            format!("check its cable, and bring its interface up: rdma link show {}", shell_word(&port.device));
         report.missing(topic, format!("{found}: the port is not up: {}", port.state), advice);
     } else if is_ethernet && !is_named {
         let found = format!("{found}: a guess, because it is not the address of member.peer");

@@ -8,6 +8,7 @@ use crate::client::ClientError;
 use crate::health::{
     Effect, LOG_USED_NOTICE, Occurrence, Problem, ShardEvidence, Verdict, Witness, assess, successors,
 };
+use crate::os::shell::shell_word;
 use crate::types::{Index, NodeId, NodeSet, Purpose, ShardId};
 use crate::wire::client::Symptom;
 use crate::wire::engine::EngineState;
@@ -209,7 +210,8 @@ impl Overview {
         let name = self.topic_of(shard).unwrap_or_default();
         Some(format!(
             "Shard {shard} keeps records of the Kafka topic {name}: shorten its retention with `kafka-configs.sh \
-             --alter --topic {name} --add-config retention.ms=...`, or delete the topic"
+             --alter --topic {} --add-config retention.ms=...`, or delete the topic",
+            shell_word(&name)
         ))
     }
 
