@@ -1,4 +1,5 @@
-//! Permissions, for an engine that runs as another user of the node's group.
+//! Permissions. A checkpoint holds a whole database, so only its writer may use it, unless the node shares the store
+//! with the engines of its group. Other users never get access.
 //!
 //! | Directory or file | Owner | The group may |
 //! |---|---|---|
@@ -11,9 +12,9 @@
 //! file that the engine links or moves into a checkpoint keeps its group. The node follows no symbolic link in the
 //! store when it changes or sends a file, because the link could lead to its log or its key.
 
-use std::fs::{self, Metadata, Permissions};
+use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown};
 use std::path::Path;
 
 use rustix::process::{getegid, geteuid, getgroups};
@@ -28,8 +29,11 @@ const GROUP_ALL: u32 = 0o070;
 const GROUP_READ: u32 = 0o040;
 const GROUP_WRITE: u32 = 0o020;
 const OWNER_READ: u32 = 0o400;
+const OTHERS_ALL: u32 = 0o007;
 const OTHERS_READ: u32 = 0o004;
-const OTHERS_WRITE: u32 = 0o002;
+
+/// The mode of each new directory, until it is shared.
+const PRIVATE_DIRECTORY: u32 = 0o700;
 
 /// The least mode of a shared checkpoint's directory.
 const READABLE_DIRECTORY: u32 = 0o750;
@@ -103,6 +107,22 @@ impl CheckpointStore {
         }
     }
 
+    /// Creates the store if it is missing, for the user of this process alone.
+    pub(crate) fn create(&self) -> io::Result<()> {
+        let store = &self.directory;
+        store.parent().map_or(Ok(()), fs::create_dir_all).at("create", store)?;
+        DirBuilder::new().recursive(true).mode(PRIVATE_DIRECTORY).create(store).at("create", store)
+    }
+
+    /// Closes the store to other users, and to its group unless `is_shared`. An operator or an earlier release may have
+    /// created it with any mode. The node calls it.
+    pub(crate) fn close(&self, is_shared: bool) -> io::Result<()> {
+        let found = fs::metadata(&self.directory).at("read", &self.directory)?;
+        // The node itself may reach the store of another user through the group.
+        let closed = if is_shared || !is_own(&found) { OTHERS_ALL } else { OTHERS_ALL | GROUP_ALL };
+        set_mode(&self.directory, &found, found.mode() & !closed)
+    }
+
     /// Opens the store, and the checkpoints that this process owns, to the group of this process. The node calls it.
     pub(crate) fn open_to_group(&self) -> io::Result<()> {
         let store = &self.directory;
@@ -132,9 +152,15 @@ impl CheckpointStore {
         Ok((is_shared && may_use_group).then_some(Sharing { group: found.gid(), is_guest }))
     }
 
-    /// Shares a checkpoint of this process, if the store is shared.
+    /// Shares a checkpoint of this process if the store is shared, and closes it otherwise.
     pub(super) fn share(&self, checkpoint: &Path) -> io::Result<()> {
-        self.sharing()?.map_or(Ok(()), |sharing| sharing.share(checkpoint))
+        if let Some(sharing) = self.sharing()? {
+            return sharing.share(checkpoint);
+        }
+        let found = checkpoint.symlink_metadata().at("read", checkpoint)?;
+        // An engine may have replaced the directory. Some filesystems have no modes; the node warns of these.
+        let _ = set_mode(checkpoint, &found, found.mode() & !(GROUP_ALL | OTHERS_ALL));
+        Ok(())
     }
 }
 
@@ -143,7 +169,7 @@ impl Sharing {
     pub(super) fn share(self, checkpoint: &Path) -> io::Result<()> {
         let found = checkpoint.symlink_metadata().at("read", checkpoint)?;
         self.set_group(checkpoint, &found)?;
-        let readable = (found.mode() | READABLE_DIRECTORY) & !(GROUP_WRITE | OTHERS_WRITE);
+        let readable = (found.mode() | READABLE_DIRECTORY) & !(GROUP_WRITE | OTHERS_ALL);
         set_mode(checkpoint, &found, if self.is_guest { readable | GROUP_WRITE } else { readable })?;
         for entry in fs::read_dir(checkpoint).at("read", checkpoint)? {
             let path = entry.at("read", checkpoint)?.path();
@@ -171,6 +197,11 @@ impl Sharing {
         }
         lchown(path, None, Some(self.group)).at("change the group of", path)
     }
+}
+
+/// Creates the directory of a checkpoint. No other user may add or read a file before it is shared.
+pub(crate) fn create_private(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(PRIVATE_DIRECTORY).create(directory)
 }
 
 /// Changes a mode if it differs. A change drops setuid and setgid bits, because the units refuse a mode with them.

@@ -37,16 +37,15 @@ mod tests;
 #[cfg(feature = "node")]
 mod watch;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::{Errno, retry_on_intr};
 
-pub(crate) use self::access::{READ_ONLY_REMEDY, is_own};
+pub(crate) use self::access::{READ_ONLY_REMEDY, create_private, is_own};
 pub use self::manifest::{CheckpointFile, Manifest};
 pub(crate) use self::merge::Adoption;
 use self::path_error::cause_of;
@@ -121,17 +120,15 @@ impl CheckpointStore {
 
     /// Starts a checkpoint that covers each shard up to an entry.
     pub fn begin(&self, cluster: ClusterId, covered: Vec<Index>) -> io::Result<CheckpointWriter> {
-        fs::create_dir_all(&self.directory).at("create", &self.directory)?;
+        self.create()?;
         let sharing = self.sharing()?;
         if sharing.is_some_and(|sharing| sharing.is_guest) {
             self.remove_own_abandoned()?;
         }
-        // No other user may add a file before the directory has its final mode.
-        let mode = if sharing.is_some() { 0o700 } else { 0o777 };
         loop {
             let number = self.next_number()?;
             let path = self.directory.join(format!("{number:010}{UNFINISHED}"));
-            match DirBuilder::new().mode(mode).create(&path) {
+            match create_private(&path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 created => created.at("create", &path)?,
             }
@@ -141,7 +138,7 @@ impl CheckpointStore {
                 let lock = lock?;
                 sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
                 let path = path.join(format!("{:016x}", random_u64()));
-                DirBuilder::new().mode(mode).create(&path).at("create", &path)?;
+                create_private(&path).at("create", &path)?;
                 sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
                 return Ok(CheckpointWriter {
                     store: self.clone(),

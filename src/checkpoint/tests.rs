@@ -258,6 +258,34 @@ fn symbolic_links_are_neither_shared_nor_opened() {
     saved.open_file("link").unwrap_err();
 }
 
+fn mode_of(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o7777
+}
+
+#[test]
+fn checkpoints_are_closed_to_other_users() {
+    let store = TestStore::new();
+    let open_to_all = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o777)).unwrap();
+    let save_openly = || {
+        let writer = store.0.begin(ClusterId(7), Vec::new()).unwrap();
+        assert_eq!(mode_of(writer.path().parent().unwrap()) & 0o007, 0);
+        open_to_all(writer.path());
+        mode_of(writer.save().unwrap().path())
+    };
+    assert_eq!(save_openly(), 0o700);
+    assert_eq!(mode_of(store.0.directory()), 0o700);
+
+    open_to_all(store.0.directory());
+    store.0.close(true).unwrap();
+    store.0.open_to_group().unwrap();
+    assert_eq!(mode_of(store.0.directory()), 0o1770);
+    assert_eq!(mode_of(store.0.newest().unwrap().unwrap().path()), 0o750);
+    assert_eq!(save_openly(), 0o750);
+
+    store.0.close(false).unwrap();
+    assert_eq!(mode_of(store.0.directory()) & 0o077, 0);
+}
+
 const NODE_USER: u32 = 64_901;
 const ENGINE_USER: u32 = 64_902;
 

@@ -4,15 +4,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
 use crate::checkpoint::{
-    Adoption, AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, is_own, write_manifest,
+    Adoption, AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, create_private, is_own, write_manifest,
 };
 use crate::identity::Identity;
 use crate::limits::SHARDS_MAX;
@@ -217,7 +216,7 @@ fn prepare(directory: &Path, label: &Path, manifest: &str) -> io::Result<bool> {
     }
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at("delete", directory),
-        _ => DirBuilder::new().mode(0o755).create(directory).at("create", directory)?,
+        _ => create_private(directory).at("create", directory)?,
     }
     fs::create_dir(label).at("create", label)?;
     write_manifest(directory, manifest).map(|()| false)

@@ -34,7 +34,7 @@ use super::store::founding::{SharedFounding, set_aside_foreign};
 use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
-use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, MANIFEST};
+use crate::checkpoint::{Checkpoint, CheckpointStore, MANIFEST};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
@@ -146,7 +146,7 @@ pub(super) fn fetch_newest(
     store: CheckpointStore,
 ) -> Result<NodeId, String> {
     let security = SharedSecurity::load(config).map_err(|error| error.to_string())?;
-    std::fs::create_dir_all(store.directory()).at("create", store.directory()).map_err(|error| error.to_string())?;
+    store.create().map_err(|error| error.to_string())?;
     let need = CheckpointNeed::replacing(vec![Index::ZERO; config.shards as usize]);
     let fetched =
         Fetcher::new(super::store::identity::of_visitor(config), peers, store, security).fetch(&need, &mut |pause| {
@@ -156,12 +156,15 @@ pub(super) fn fetch_newest(
     fetched.map(|(_, peer)| peer).map_err(|error| error.to_string())
 }
 
-/// Creates the directory of the checkpoints. With `engine.socket`, opens it to the users who may attach.
+/// Creates the directory of the checkpoints, closed to all other users but the engines at `engine.socket`.
 fn create_store(config: &Config, store: &CheckpointStore) -> io::Result<()> {
-    std::fs::create_dir_all(store.directory()).at("create", store.directory())?;
-    if config.engine.socket.is_some()
-        && let Err(error) = store.open_to_group()
-    {
+    store.create()?;
+    let is_shared = config.engine.socket.is_some();
+    if let Err(error) = store.close(is_shared) {
+        let remedy = "other users may read the database there; give that directory to the node's user";
+        log(Level::Warning, format_args!("checkpoints: {error}; {remedy}"));
+    }
+    if is_shared && let Err(error) = store.open_to_group() {
         let effect = "only an engine of the node's own user can use the checkpoints";
         log(Level::Warning, format_args!("checkpoints: {error}; {effect}"));
     }

@@ -3,9 +3,8 @@
 //! The files become a checkpoint. The log of shard 0 begins after one entry that only this checkpoint covers, as if the
 //! log had dropped it. No engine can therefore replay the log without the files, and a node that joins fetches them.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use ring::digest::{Context, SHA256};
@@ -170,9 +169,6 @@ fn write_checkpoint(directory: &Path, files: &[DatabaseFile], config: &Config) -
     covered[REGISTRY_SHARD.0 as usize] = IMPORTED.index;
     let store = CheckpointStore::new(config.checkpoints());
     let writer = store.begin(config.cluster_id(), covered).map_err(ImportError::storage)?;
-    // The database may be private. A node with `engine.socket` opens the copy to its group.
-    let closed = fs::set_permissions(writer.path(), Permissions::from_mode(0o700));
-    closed.at("change the mode of", writer.path()).map_err(ImportError::storage)?;
     let mut digest = Context::new(&SHA256);
     for DatabaseFile { name, len_bytes, .. } in files {
         digest.update(format!("{len_bytes} {name}\n").as_bytes());

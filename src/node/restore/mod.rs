@@ -297,7 +297,8 @@ fn restore_checkpoint(from: &Path, config: &Config) -> Result<(), String> {
     let store = CheckpointStore::new(config.checkpoints());
     let to = store.directory().join(UNFINISHED_CHECKPOINT);
     let copy = || {
-        fs::create_dir_all(&to)?;
+        store.create()?;
+        checkpoint::create_private(&to)?;
         let text = fs::read_to_string(from.join(checkpoint::MANIFEST))?;
         let manifest = checkpoint::Manifest::decode(&text).map_err(io::Error::other)?;
         for file in &manifest.files {
