@@ -25,6 +25,7 @@
 // Mako's other options are ignored. Settings that Mako's files lack are environment variables:
 //   PLIMSOLL_RUN                  name of the run, the same in all processes: each name has logs of its own
 //   PLIMSOLL_DATA_DIR             directory of the logs (default: plimsoll-data); a process uses shard-SHARD/PROCESS in it
+//   PLIMSOLL_INSECURE             1 allows a host beyond loopback; connections are plain text, so isolate the network
 //   PLIMSOLL_LANES                lanes of each node, the same on all nodes (default: 1)
 //   PLIMSOLL_LOG_MIB              space for the log of each lane in MiB (default: 4096)
 //   PLIMSOLL_ELECTION_TIMEOUT_MS  silence of the leader after which another process may be elected (default: 3000)

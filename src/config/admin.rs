@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct AdminConfig {
     /// The address that it listens on, if any.
     pub listen: Option<SocketAddr>,
-    /// The readers of the pages of a node with `[security]`. Without that section, everybody reads them over HTTP.
+    /// The readers of the pages of a node with a certificate. Without a certificate, everybody reads them over HTTP.
     #[serde(skip_serializing_if = "super::is_default")]
     pub access: AdminAccess,
 }
 
-/// The readers of the page, the health and the metrics of a node with `[security]`.
+/// The readers of the page, the health and the metrics of a node with a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]

@@ -75,6 +75,15 @@ pub(super) fn check(links: &[LinkKind]) -> Result<(), ConfigError> {
 }
 
 impl LinkKind {
+    /// Whether this build has the link.
+    pub(crate) const fn is_built(self) -> bool {
+        match self {
+            LinkKind::Rdma => cfg!(feature = "rdma"),
+            LinkKind::Dpdk => cfg!(feature = "dpdk"),
+            LinkKind::Udp | LinkKind::Tcp => true,
+        }
+    }
+
     /// The name in a configuration.
     pub fn name(self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
 //! `[security]`: the identity of the node, and the roles of others.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,9 @@ pub struct SecurityConfig {
     /// A DNS name in the certificate of every node. Clients that use this file accept no server without it.
     pub node_name: Option<String>,
     /// Whether all connections must be sealed. If not, plain ones are accepted, too, while a cluster changes to sealed
-    /// ones.
+    /// ones. `false` also implies [`SecurityConfig::insecure`].
     pub required: bool,
-    /// Whether plain connections are accepted at public addresses.
+    /// Whether a node without a certificate may listen beyond loopback.
     #[serde(skip_serializing_if = "is_default")]
     pub insecure: bool,
     /// The role of each name in a certificate.
@@ -112,16 +112,31 @@ impl SecurityConfig {
         Roles(self.roles.iter().map(|(name, found)| (name.clone(), role(found))).collect())
     }
 
-    /// Checks an address that the node listens on. Plain connections are only for private networks.
-    pub(crate) fn check_exposure(&self, address: IpAddr) -> Result<(), ConfigError> {
-        if self.is_enabled() && self.required || self.insecure || is_private(address) {
+    /// Checks an address at which the node listens for `purpose`. Plain text beyond loopback needs consent.
+    pub(crate) fn check_port(&self, address: SocketAddr, purpose: &str) -> Result<(), ConfigError> {
+        if address.ip().to_canonical().is_loopback() {
+            return Ok(());
+        }
+        self.check_consent(&format!("listen at {} for {purpose}", address.ip()))
+    }
+
+    /// Checks a link. RDMA and DPDK use a network card, even if the node's addresses are on loopback.
+    pub(crate) fn check_link(&self, link: LinkKind) -> Result<(), ConfigError> {
+        if matches!(link, LinkKind::Udp | LinkKind::Tcp) || !link.is_built() {
+            return Ok(());
+        }
+        self.check_consent(&format!("open the link over {link}"))
+    }
+
+    fn check_consent(&self, action: &str) -> Result<(), ConfigError> {
+        if self.is_enabled() || self.insecure || !self.required {
             return Ok(());
         }
         let what = format!(
-            "is missing, and {address} is a public address, where anybody could change the log; create certificates with \
-             `plimsoll cert`, or set security.insecure = true"
+            "is missing, so the node would {action} in plain text, open to everybody on that network; create \
+             certificates with `plimsoll cert`, or set security.insecure = true if the network is isolated"
         );
-        Err(invalid("security", what))
+        Err(invalid("security.certificate", what))
     }
 
     pub(super) fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
@@ -129,7 +144,7 @@ impl SecurityConfig {
     }
 
     pub(super) fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        if (SecurityConfig { insecure: false, ..self.clone() }) == SecurityConfig::default() {
+        if (SecurityConfig { insecure: false, required: true, ..self.clone() }) == SecurityConfig::default() {
             return Ok(());
         }
         let lacks = [
@@ -150,40 +165,39 @@ impl SecurityConfig {
     }
 }
 
-/// Whether packets from the internet cannot reach this address.
-fn is_private(address: IpAddr) -> bool {
-    match address.to_canonical() {
-        IpAddr::V4(ip) => {
-            // Carriers and overlay networks use 100.64.0.0/10 (RFC 6598).
-            let is_shared = ip.octets()[0] == 100 && ip.octets()[1] & 0xc0 == 64;
-            ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared
-        }
-        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local(),
-    }
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     #[test]
-    fn plain_connections_need_a_private_address() {
-        let check = |config: &SecurityConfig, address: &str| config.check_exposure(address.parse().unwrap());
+    fn plain_text_beyond_loopback_needs_consent() {
+        let check =
+            |config: &SecurityConfig, ip: &str| config.check_port((ip.parse::<IpAddr>().unwrap(), 1).into(), "peers");
         let plain = SecurityConfig::default();
-        for private in ["127.0.0.1", "10.1.2.3", "172.16.0.1", "192.168.1.1", "100.64.1.1", "::1", "fd00::1", "fe80::1"]
-        {
-            assert_eq!(check(&plain, private), Ok(()), "{private}");
+        let allowing = [
+            SecurityConfig { insecure: true, ..plain.clone() },
+            SecurityConfig { required: false, ..plain.clone() },
+            SecurityConfig { certificate: "node1.pem".into(), ..plain.clone() },
+        ];
+        for loopback in ["127.0.0.1", "127.0.1.1", "::1", "::ffff:127.0.0.1"] {
+            assert_eq!(check(&plain, loopback), Ok(()), "{loopback}");
         }
-        for public in ["8.8.8.8", "172.32.0.1", "100.128.0.1", "2001:db8::1", "::ffff:8.8.8.8", "0.0.0.0"] {
-            assert!(check(&plain, public).unwrap_err().to_string().contains("plimsoll cert"), "{public}");
-            assert_eq!(check(&SecurityConfig { insecure: true, ..plain.clone() }, public), Ok(()));
-            let sealed = SecurityConfig { certificate: "node1.pem".into(), ..plain.clone() };
-            assert_eq!(check(&sealed, public), Ok(()));
-            assert!(
-                check(&SecurityConfig { required: false, ..sealed }, public).is_err(),
-                "plain ones are accepted, too"
-            );
+        for other in ["10.1.2.3", "192.168.1.1", "192.0.2.1", "fd00::1", "fe80::1", "::ffff:10.0.0.1", "0.0.0.0", "::"]
+        {
+            assert!(check(&plain, other).unwrap_err().to_string().contains("security.insecure"), "{other}");
+            assert!(allowing.iter().all(|config| check(config, other).is_ok()), "{other}");
+        }
+        for (link, uses_card) in [
+            (LinkKind::Rdma, cfg!(feature = "rdma")),
+            (LinkKind::Dpdk, cfg!(feature = "dpdk")),
+            (LinkKind::Udp, false),
+            (LinkKind::Tcp, false),
+        ] {
+            assert_eq!(plain.check_link(link).is_err(), uses_card, "{link}");
+            assert!(allowing.iter().all(|config| config.check_link(link).is_ok()), "{link}");
         }
     }
 

@@ -4,7 +4,6 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Report;
 use super::machine::{Machine, parse_choice};
-use super::network::built_with;
 use crate::config::{Config, LinkKind, MemoryConfig};
 use crate::disk::{BACKEND_VARIABLE, DiskBackend};
 use crate::os::reactor::probe::{Features, probe};
@@ -18,7 +17,7 @@ pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut R
         report.unmet.push(why);
     }
     let limit = getrlimit(Resource::Memlock).current;
-    memlock(limit, wanted_bytes(config, built_with(LinkKind::Rdma)), report);
+    memlock(limit, wanted_bytes(config, LinkKind::Rdma.is_built()), report);
     huge_pages(machine, config.is_some_and(|config| config.links.contains(&LinkKind::Dpdk)), report);
     buffer_pages(machine, report);
 }

@@ -36,14 +36,6 @@ fn find_own_loopback(config: &Config) -> Option<String> {
     ))
 }
 
-pub(super) const fn built_with(link: LinkKind) -> bool {
-    match link {
-        LinkKind::Rdma => cfg!(feature = "rdma"),
-        LinkKind::Dpdk => cfg!(feature = "dpdk"),
-        LinkKind::Udp | LinkKind::Tcp => true,
-    }
-}
-
 /// Reports an unmet requirement unless one of the links is available.
 pub(super) fn check_links(links: &[LinkKind], has_rdma: bool, has_dpdk: bool, report: &mut Report) {
     let has = |link: &LinkKind| match link {

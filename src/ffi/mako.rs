@@ -11,7 +11,7 @@ use super::barrier::{OutParam, ffi_call, path, slice, structure, text, write_tex
 use super::call_error::CallError;
 use super::node::NodeHandle;
 use crate::client::{Client, Submit};
-use crate::config::mako::{ConversionOptions, MakoConfig, words};
+use crate::config::mako::{ConversionOptions, MakoConfig, consent, words};
 use crate::config::{Config, Reclaim};
 use crate::node::log_info;
 use crate::node::mako_runs;
@@ -96,6 +96,10 @@ fn node_of(nodes: Vec<(String, Config)>, process: &str) -> Result<(usize, Config
     })
 }
 
+fn apply_consent(config: &mut Config) -> Result<(), CallError> {
+    consent::apply(config).map_err(|what| CallError::with_message(Status::Config, &what))
+}
+
 /// Reads Mako's YAML files in this order. Each `run` has clusters and logs of its own; null for those without a name.
 /// It may have letters, digits, `-`, `_` and `.`, and must be the same in all processes. On PLIMSOLL_OK, `*mako` is a
 /// new handle: free it with plimsoll_mako_free. Any thread may call it.
@@ -159,8 +163,8 @@ pub unsafe extern "C" fn plimsoll_mako_check(mako: *const MakoHandle, process: *
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
         let (handle, process) = unsafe { (structure(mako)?, text(process)?) };
-        node_of(handle.nodes(0, lanes, Path::new("."))?, process)?;
-        Ok(())
+        let (_, mut config) = node_of(handle.nodes(0, lanes, Path::new("."))?, process)?;
+        apply_consent(&mut config)
     })
 }
 
@@ -242,6 +246,7 @@ pub unsafe extern "C" fn plimsoll_mako_node_open(
             log_info(format_args!("Mako's files have no section host, so all processes must run on this machine"));
         }
         let (at, mut config) = node_of(handle.nodes(shard, lanes, &data_dir)?, process)?;
+        apply_consent(&mut config)?;
         // The node reports roles only to subscribers of streams.
         config.engine.streams = true;
         // Mako saves no checkpoints, so its logs would fill up.
@@ -303,7 +308,8 @@ fn open_run(
     process: &str,
     root: &Path,
 ) -> Result<(usize, *mut NodeHandle, bool), CallError> {
-    let (locale, config, earlier_cluster) = handle.node_in_run(run, process, root)?;
+    let (locale, mut config, earlier_cluster) = handle.node_in_run(run, process, root)?;
+    apply_consent(&mut config)?;
     config.check_values().map_err(|error| CallError::with_message(Status::Config, &error))?;
     if handle.mako.hosts.is_empty() {
         log_info(format_args!("Mako's files have no section host, so all processes must run on this machine"));

@@ -158,6 +158,9 @@ impl Cluster {
             config.raft.balance_leaders = false;
             if options.sealed {
                 config.security = seal(&directory.join("certificates"), &config)?;
+            } else {
+                // The nodes listen on loopback. Only a link over a card needs consent, and the caller has chosen it.
+                config.security.insecure = options.links.iter().any(|link| config.security.check_link(*link).is_err());
             }
             (options.tune)(&mut config);
             config.raft.election_timeout_ms *= slowness();

@@ -29,8 +29,7 @@ const INITIAL_REBALANCE_DELAY_MS: u64 = 3000;
 /// Binds the gateway's socket, if the node has a gateway.
 pub(super) fn listen(config: &Config, running: Option<&RunningNode>) -> Result<Option<TcpListener>, StartError> {
     let Some(address) = config.kafka.listen else { return Ok(None) };
-    config.security.check_exposure(address.ip()).map_err(StartError::Config)?;
-    bind_tcp(&address.into(), "Kafka clients", running).map(Some)
+    bind_tcp(config, &address.into(), "Kafka clients", running).map(Some)
 }
 
 fn broker_addresses(config: &Config) -> BTreeMap<NodeId, Address> {

@@ -50,19 +50,19 @@ pub(super) fn listen(
 ) -> Result<LaneSockets, StartError> {
     let me = config.own_member().expect("`Config::check` requires this node among the members");
     let (peers, clients) = (&me.peer_of(lane), &me.client_of(lane));
-    let stream = |wanted: bool| wanted.then(|| bind_tcp(peers, "peers", running)).transpose();
+    for &link in &config.links {
+        config.security.check_link(link).map_err(StartError::Config)?;
+    }
+    let stream = |wanted: bool| wanted.then(|| bind_tcp(config, peers, "peers", running)).transpose();
     let datagrams = |wanted: bool| {
         wanted
-            .then(|| bind(peers, "peers", IpProtocol::Udp, running, |at| fork::own(|| UdpSocket::bind(at))))
+            .then(|| bind(config, peers, "peers", IpProtocol::Udp, running, |at| fork::own(|| UdpSocket::bind(at))))
             .transpose()
     };
     let needs_keys = handshakes.is_some() && PeerSockets::needs_datagram_keys(config);
     let tcp = stream(PeerSockets::needs_tcp(config) || needs_keys)?;
     let udp = datagrams(PeerSockets::needs_udp(config))?;
-    let clients = bind_tcp(clients, "clients", running)?;
-    if let Ok(address) = clients.local_addr() {
-        config.security.check_exposure(address.ip()).map_err(StartError::Config)?;
-    }
+    let clients = bind_tcp(config, clients, "clients", running)?;
     if lane == LaneId(0) {
         warn_of_loopback(config, &clients);
     }
@@ -99,19 +99,22 @@ pub(super) fn listen_for_admin(
     config: &Config,
     running: Option<&RunningNode>,
 ) -> Result<Option<TcpListener>, StartError> {
-    config.admin.listen.map(|address| bind_tcp(&address.into(), "admin", running)).transpose()
+    config.admin.listen.map(|address| bind_tcp(config, &address.into(), "admin", running)).transpose()
 }
 
 pub(super) fn bind_tcp(
+    config: &Config,
     address: &Address,
     purpose: &'static str,
     running: Option<&RunningNode>,
 ) -> Result<TcpListener, StartError> {
-    bind(address, purpose, IpProtocol::Tcp, running, |at| fork::own(|| TcpListener::bind(at)))
+    bind(config, address, purpose, IpProtocol::Tcp, running, |at| fork::own(|| TcpListener::bind(at)))
 }
 
-/// Binds a socket. In a trial beside a `running` node, any free port stands in for a port of that node.
+/// Binds a socket, if `[security]` allows its address. In a trial beside a `running` node, any free port stands in for
+/// a port of that node.
 fn bind<T>(
+    config: &Config,
     address: &Address,
     purpose: &'static str,
     protocol: IpProtocol,
@@ -120,14 +123,14 @@ fn bind<T>(
 ) -> Result<T, StartError> {
     let is_taken = running.is_some_and(|node| node.take_port(protocol, address.port()));
     let at = address.with_port(if is_taken { 0 } else { address.port() });
+    let failed = |error| StartError::Listen { address: address.clone(), purpose, error };
     // After a boot, DNS may come up later than the node.
-    let unresolved = |error| io::Error::new(io::ErrorKind::AddrNotAvailable, error);
-    let resolve_and_bind = || bind(at.to_socket_addrs().map_err(unresolved)?.as_slice());
-    retry_while_in_use(resolve_and_bind).map_err(|error| StartError::Listen {
-        address: address.clone(),
-        purpose,
-        error,
-    })
+    let unresolved = |error| failed(io::Error::new(io::ErrorKind::AddrNotAvailable, error));
+    let resolved = at.to_socket_addrs().map_err(unresolved)?;
+    for &candidate in resolved.as_slice() {
+        config.security.check_port(candidate, purpose).map_err(StartError::Config)?;
+    }
+    retry_while_in_use(|| bind(resolved.as_slice())).map_err(failed)
 }
 
 /// Retries `bind` for a while if the address is in use, because its last user may be about to end.

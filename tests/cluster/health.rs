@@ -171,6 +171,7 @@ fn preferred_link_that_a_machine_lacks_is_reported() {
     let mut cluster = cluster("health-no-rdma", &ClusterOptions { admin: true, sealed: false, links, ..stable() });
     let prefers_rdma = cluster.reconfigure(NODE_3, |config| {
         config.links = vec![LinkKind::Rdma, LinkKind::Tcp];
+        config.security.insecure = true;
         config.rdma.device = Some("absent".to_owned());
     });
     prefers_rdma.unwrap();

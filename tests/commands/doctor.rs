@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use plimsoll::config::{DevicePaths, LinkKind};
 use plimsoll::doctor::examine;
-use plimsoll::local::Cluster;
+use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::node::{Config, Node};
 
 use crate::loop_device::LoopDevice;
@@ -58,6 +58,7 @@ fn doctor_checks_a_configuration_without_creating_files() {
 
     // Assumes that machines without this directory have no RDMA device.
     if !std::path::Path::new("/sys/class/infiniband").exists() {
+        cluster.reconfigure(NODE_1, |config| config.security.insecure = true).unwrap();
         cluster.reconfigure(NODE_1, |config| config.links = vec![LinkKind::Rdma]).unwrap();
         let report = json(&run_expecting(1, &["doctor", "--json", "--config", &config]));
         assert!(report["unmet"][0].as_str().unwrap().contains("none of them"), "{report}");
@@ -188,4 +189,37 @@ fn advised_commands_have_each_path_as_one_word() {
     cluster.reconfigure(NODE_1, |config| config.data_dir.clone_from(&data_dir)).unwrap();
     let printed = run_expecting(1, &["doctor", "--config", &config, "--user", "nobody"]);
     assert!(printed.contains(&format!("`chown -R nobody '{}'`", data_dir.display())), "{printed}");
+}
+
+#[test]
+fn node_and_doctor_refuse_each_plain_port_beyond_loopback() {
+    let options = ClusterOptions { shards: 3, kafka_shards: 2, sealed: false, links: vec![LinkKind::Tcp], ..small(1) };
+    let cluster = crate::configured("doctor-plain", &options);
+    // No machine has an address from the range for documentation.
+    let address: SocketAddr = "192.0.2.1:7000".parse().unwrap();
+    let over_udp = move |config: &mut Config| {
+        config.links = vec![LinkKind::Udp];
+        config.members[0].peer = address.into();
+    };
+    let changes: [(&str, Change); 5] = [
+        ("peers", Box::new(move |config| config.members[0].peer = address.into())),
+        ("peers", Box::new(over_udp)),
+        ("clients", Box::new(move |config| config.members[0].client = address.into())),
+        ("admin", Box::new(move |config| config.admin.listen = Some(address))),
+        ("Kafka clients", Box::new(move |config| config.kafka.listen = Some(address))),
+    ];
+    for (purpose, change) in changes {
+        let mut config = cluster.config(NODE_1).clone();
+        change(&mut config);
+        let refusal = Node::start(config.clone()).unwrap_err().to_string();
+        assert!(refusal.contains(&format!("192.0.2.1 for {purpose} in plain text")), "{refusal}");
+        assert!(refusal.contains("security.insecure"), "{refusal}");
+        assert_eq!(examine(Some(&config)).unmet, [refusal]);
+        for consent in [|it: &mut Config| it.security.insecure = true, |it: &mut Config| it.security.required = false] {
+            let mut config = config.clone();
+            consent(&mut config);
+            assert!(Node::start(config).unwrap_err().is_address_missing());
+        }
+    }
+    assert!(!cluster.config(NODE_1).data_dir.exists(), "a refused node has created its directory");
 }

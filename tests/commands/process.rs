@@ -164,6 +164,7 @@ fn node_waits_until_its_address_exists() {
     let mut cluster = one_node("address");
     cluster.skip_create();
     cluster.reconfigure(NODE_1, |config| use_missing_address(&mut config.members[0].peer)).unwrap();
+    cluster.reconfigure(NODE_1, |config| config.security.insecure = true).unwrap();
     let (file, lines) = stderr_file(&cluster);
     let mut node = NodeChild::start(&cluster, &["env"], file);
     wait_for("the node reports the address", || lines().contains("Waiting until"));

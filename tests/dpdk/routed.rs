@@ -33,6 +33,7 @@ fn config(directory: &Path, node: u32) -> String {
 node = {node}
 data_dir = "{data}"
 link = ["dpdk"]
+security = {{ insecure = true }}
 memory = {{ buffer_mib = 16 }}
 log = {{ segment_mib = 8, capacity_mib = 16 }}
 raft = {{ election_timeout_ms = 1000 }}

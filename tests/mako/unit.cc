@@ -194,6 +194,10 @@ void files(const char *directory) {
                              "-P", "learner"};
     std::vector<char *> learner_argv;
     for (auto &argument : learner) learner_argv.push_back(argument.data());
+    // The learner's host is beyond loopback.
+    unsetenv("PLIMSOLL_INSECURE");
+    CHECK(setup(static_cast<int>(learner_argv.size()), learner_argv.data()).empty());
+    setenv("PLIMSOLL_INSECURE", "1", 1);
     CHECK(setup(static_cast<int>(learner_argv.size()), learner_argv.data()).size() == 6);
     CHECK(janus::is_using_raft() && !janus::replication_type_is_explicit());
     janus::set_replication_type_from_string("raft");

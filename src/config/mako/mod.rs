@@ -12,6 +12,7 @@
 //! above. Several files are combined as in the engine: lists of sites are appended, other sections are merged by key.
 //! If one process has all locales, it becomes a cluster of one node. Without `host`, all processes are on this machine.
 
+pub(crate) mod consent;
 #[cfg(test)]
 mod tests;
 pub(crate) mod words;

@@ -2,7 +2,6 @@
 
 use super::Report;
 use super::machine::Machine;
-use super::network::built_with;
 use crate::config::{Config, LinkKind};
 use crate::link::rdma_ports::{ListedGid, ListedPort, list_ports};
 use crate::os::shell::shell_word;
@@ -13,7 +12,7 @@ mod tests;
 /// Reports the devices, and the choice of a configuration. Returns whether the link over RDMA is available.
 pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut Report) -> bool {
     let ports = list_ports(&machine.path(""));
-    let has_software = software(machine, &ports, built_with(LinkKind::Rdma), report);
+    let has_software = software(machine, &ports, LinkKind::Rdma.is_built(), report);
     let has_port = devices(&ports, report);
     let has_choice = config.is_none_or(|config| !ports.is_empty() && choice(&ports, config, report));
     has_software && has_port && has_choice

@@ -138,7 +138,7 @@ impl SharedSecurity {
 
     /// Loads the files again, and checks this node's own certificate and the withdrawals. Changes nothing.
     ///
-    /// `security.required` changes only with a restart, which also checks the own addresses and applies to datagrams.
+    /// `security.required` changes only with a restart, which also applies it to datagrams.
     pub(crate) fn check(&self, config: &Config) -> Result<Option<CheckedSecurity>, SecurityError> {
         let Some(security) = Security::load(config)? else { return Ok(None) };
         let cut_off = |error| SecurityError(format!("would cut this node off: {error}"));
@@ -301,7 +301,7 @@ mod tests {
         assert!(said.contains(r"app\n\u{1b}[2J"), "{said}");
     }
 
-    /// Regression: a node at a public address accepted plain connections after SIGHUP, which no start allows.
+    /// Regression: a node accepted plain connections after SIGHUP, although only a restart may allow them.
     #[test]
     fn reload_does_not_allow_plain_connections() {
         let directory = crate::support::temp_dir();

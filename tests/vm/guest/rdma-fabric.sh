@@ -40,6 +40,7 @@ start() {
 for node in 1 2 3; do
     {
         printf 'cluster = "fabric"\nnode = %d\ndata_dir = "data%d"\nlink = ["rdma", "tcp"]\n' "$node" "$node"
+        printf '[security]\ninsecure = true\n'
         printf '[memory]\nbuffer_mib = 16\n[log]\nsegment_mib = 8\ncapacity_mib = 16\n'
         printf '[raft]\nelection_timeout_ms = 3000\nheartbeat_ms = 300\n'
         # A lane that blocks arms its completion queue, which is an ioctl on Soft-RoCE.
