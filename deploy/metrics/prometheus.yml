@@ -14,9 +14,9 @@ scrape_configs:
   - job_name: plimsoll
     static_configs:
       - targets: ["10.0.0.1:9464", "10.0.0.2:9464", "10.0.0.3:9464"]
-    # For nodes with [security]. `plimsoll cert DIRECTORY --client prometheus` creates the two files; give the name the role
-    # "reader". With admin.access = "tls", keep only ca_file. Each target must be the host of a member's `client` address,
-    # which the node's certificate names.
+    # For nodes with certificates, as `plimsoll config init` writes them. `plimsoll cert DIRECTORY --client prometheus`
+    # creates the two files; give the name the role "reader". With admin.access = "tls", keep only ca_file. Each target
+    # must be the host of a member's `client` address, which the node's certificate names.
     #scheme: https
     #tls_config:
     #  ca_file: /etc/prometheus/plimsoll/ca.pem

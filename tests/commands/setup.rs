@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
-use plimsoll::config::load_client;
+use plimsoll::config::{AdminAccess, load_client};
 use plimsoll::local::Cluster;
 use plimsoll::node::Config;
 use plimsoll::{Engine, SafeRecord, ShardId, SubmitFate, Takeover};
@@ -120,10 +120,17 @@ fn init_writes_files_that_need_no_edit() {
         assert_eq!((config.node, config.cluster.as_str()), (id, "a \"b\""));
         config.security.credentials().unwrap().check().unwrap();
         assert!(!rack.join(format!("node{id}/ca.key")).exists());
+        assert_eq!(config.admin.access, AdminAccess::Certificate);
+    }
+    for holder in ["client", "operator"] {
+        let own = load_client(&rack.join(format!("{holder}/{holder}.toml"))).unwrap().credentials.unwrap();
+        own.check().unwrap();
+        let files = fs::read_dir(rack.join(holder)).unwrap().map(|entry| entry.unwrap().path());
+        let keys = files.filter(|path| fs::read_to_string(path).unwrap().contains("PRIVATE KEY"));
+        assert_eq!(Vec::from_iter(keys), [own.key]);
     }
     let client = load_client(&rack.join("client/client.toml")).unwrap();
     assert_eq!(client.members[2].1.to_string(), "[fd00::3]:7200");
-    client.credentials.unwrap().check().unwrap();
     let mut cert = plimsoll(&["cert", rack.join("elsewhere").to_str().unwrap()]);
     let output = cert.env("PLIMSOLL_CONFIG", rack.join("node2/node.toml")).output().unwrap();
     assert_eq!((output.status.code(), output_texts(&output).1.as_str()), (Some(0), ""), "nothing needs a renewal");

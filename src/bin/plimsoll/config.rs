@@ -12,7 +12,7 @@ use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Write a folder with configuration and certificates for each host, and a folder for clients
+    /// Write a folder with configuration and certificates for each host, for clients and for the operator
     Init(crate::init::Arguments),
     /// Convert each locale in Mako's YAML files into a node's configuration; partitions become shards of one cluster
     ImportMako(Import),

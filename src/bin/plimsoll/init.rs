@@ -71,13 +71,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     for (id, host) in (1..).zip(&arguments.hosts) {
         print_line(&format!("{}: for {host}", shell_word(directory.join(format!("node{id}")))));
     }
-    let [client, authority] = ["client", "authority"].map(|folder| shell_word(directory.join(folder)));
+    let [client, operator, authority] =
+        ["client", "operator", "authority"].map(|folder| shell_word(directory.join(folder)));
     let (empty, instead) = match arguments.engine {
         true => (" --empty", " (`plimsoll import` keeps an existing database instead)"),
         false => ("", ""),
     };
     print_line(&format!(
-        "{client}: client.toml appends and reads, operator.toml changes members\n\
+        "{client}: client.toml appends and reads. For users and programs\n\
+         {operator}: operator.toml changes members. Keep it from the clients\n\
          {authority}: signs and renews certificates with `plimsoll cert`. Keep it off the nodes\n\n\
          On each machine, copy the files of its folder to /etc/plimsoll, and run:\n  \
          chown -R plimsoll /etc/plimsoll\n\

@@ -1,8 +1,9 @@
-//! [`Layout`]: the files of a new cluster, with a folder for each node and a folder for clients.
+//! [`Layout`]: the files of a new cluster, with a folder for each node, for clients and for the operator.
 //!
 //! ```text
 //! node1/       node.toml, ca.pem, node1.pem, node1.key
-//! client/      client.toml, operator.toml, and their certificates
+//! client/      client.toml, ca.pem, client.pem, client.key
+//! operator/    operator.toml, ca.pem, operator.pem, operator.key
 //! authority/   ca.key, and all certificates for `plimsoll cert`
 //! ```
 
@@ -129,7 +130,7 @@ impl Layout {
                     security_section(holder, authority)
                 );
             }
-            write_with_credentials(&directory.join(format!("client/{holder}.toml")), &text, files)?;
+            write_with_credentials(&directory.join(format!("{holder}/{holder}.toml")), &text, files)?;
         }
         Ok(())
     }
@@ -156,7 +157,7 @@ impl Layout {
         text += if self.is_local { LOCAL_SECTIONS } else { RACK_SECTIONS };
         let _ = write!(text, "\n# The page, /metrics and /health.\n[admin]\nlisten = \"{ip}:{}\"\n", own.admin_port);
         if self.has_tls {
-            let access = if self.is_local { "plain" } else { "tls" };
+            let access = if self.is_local { "plain" } else { "certificate" };
             let _ = writeln!(
                 text,
                 "# \"certificate\": HTTPS with a client certificate. \"tls\": HTTPS for everybody. \"plain\": HTTP.\n\

@@ -21,11 +21,7 @@ fn start(name: &str) -> (Cluster, [Member; 3]) {
 }
 
 fn start_with(name: &str, options: ClusterOptions) -> (Cluster, [Member; 3]) {
-    let is_sealed = options.sealed;
     let mut cluster = with_streams(name, ClusterOptions { admin: true, ..options });
-    for id in cluster.ids().into_iter().filter(|_| is_sealed) {
-        cluster.reconfigure(id, |config| config.admin.access = plimsoll::config::AdminAccess::Tls).unwrap();
-    }
     start_with_sockets(&mut cluster);
     let members = [1, 2, 3].map(|id| Member::attach(&cluster, id, |options| options.may_lead = id != 3));
     (cluster, members)
@@ -155,7 +151,11 @@ fn haproxy_sends_clients_to_the_leading_engine() {
     let directory = temp_dir();
     let front = directory.path().join("front");
     let mut config = include_str!("../../../deploy/haproxy.cfg").replace(":5000", front.to_str().unwrap());
-    config = config.replace("/etc/haproxy/ca.pem", cluster.config(NODE).security.ca[0].to_str().unwrap());
+    let security = &cluster.config(NODE).security;
+    let joined = directory.path().join("plimsoll.pem");
+    fs::write(&joined, [&security.certificate, &security.key].map(|file| fs::read(file).unwrap()).concat()).unwrap();
+    config = config.replace("/etc/haproxy/ca.pem", security.ca[0].to_str().unwrap());
+    config = config.replace("/etc/haproxy/plimsoll.pem", joined.to_str().unwrap());
     for id in 1..=3_u8 {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = slow_relay(cluster.config(NodeId(id.into())).admin.listen.unwrap());
