@@ -323,6 +323,9 @@ impl AsFd for NodeConnection {
     }
 }
 
+/// The remedy in the error for a node of a release before the last release.
+pub(crate) const UPGRADE_FIRST: &str = "upgrade that node to 0.1.3 first";
+
 /// Checks a node's greeting. Returns the reason if the connection cannot be used.
 pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Result<Welcome, ConnectionEnd> {
     let text = match Greeting::decode(frame).map_err(|malformed| malformed.to_string())? {
@@ -334,9 +337,7 @@ pub(super) fn check_greeting(frame: &[u8], expected: NodeId, lane: LaneId) -> Re
         }
         Greeting::Welcome(welcome) if welcome.extensions.versions.wire_max < NODE_WIRE_MIN => {
             let found = welcome.extensions.versions.wire_max;
-            format!(
-                "it has wire version {found}, and this client needs {NODE_WIRE_MIN}; upgrade that node to 0.1.3 first"
-            )
+            format!("it has wire version {found}, and this client needs {NODE_WIRE_MIN}; {UPGRADE_FIRST}")
         }
         Greeting::Welcome(welcome) => return Ok(welcome),
         Greeting::Reject(HelloError::Cluster { .. }) => {

@@ -94,6 +94,8 @@ pub use self::admin::saves::CheckpointRequestError;
 pub use self::admin::{diagnosis, overview};
 #[cfg(feature = "async")]
 pub use self::asynchronous::{AppendError, AsyncClient, AsyncWriter, OwnedRecord, RecordStream};
+#[cfg(feature = "node")]
+pub(crate) use self::connection::UPGRADE_FIRST;
 use self::connection_slot::ConnectionSlot;
 pub use self::fate::RecordFate;
 use self::options::WAIT_MAX;

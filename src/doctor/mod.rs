@@ -18,6 +18,7 @@ mod storage;
 mod tests;
 mod topology;
 mod unit;
+mod upgrade;
 mod way_back;
 
 use core::fmt;
@@ -65,7 +66,8 @@ pub struct Report {
     pub unmet: Vec<String>,
 }
 
-/// Checks this machine, for a configuration if there is one. Takes about a second for each disk.
+/// Checks this machine, for a configuration if there is one. Takes about a second for each disk. Before an
+/// upgrade, it also asks the running nodes for their state.
 pub fn examine(config: Option<&Config>) -> Report {
     let machine = Machine::this();
     let mut report = Report::default();
@@ -79,6 +81,7 @@ pub fn examine(config: Option<&Config>) -> Report {
         unit::examine(&machine, config, &mut report);
         security::examine(config, &mut report);
         way_back::examine(config, &mut report);
+        upgrade::examine(config, &mut report);
         report.unmet.extend(check_start(config).iter().map(ToString::to_string));
     }
     report

@@ -71,7 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),
     ("node::way_back",  &["client", "config"]),
     ("node::observe::overview", &["address", "client", "config", "os::affinity"]),
-    ("doctor",          &["address", "config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
+    ("doctor",          &["address", "client", "config", "disk", "io", "link", "node::tls::certificate", "node::trial", "os", "security"]),
     ("local",           &["client", "config", "node", "raft::Role", "security"]),
     ("ffi",             &["checkpoint", "client", "config", "engine", "node", "raft::Role", "security", "watermark", "wire::attach", "wire::client"]),
     ("bin",             &["address", "backup", "checkpoint", "client", "config", "doctor", "local", "log", "machine", "node", "os::shell", "raft::Role", "security",

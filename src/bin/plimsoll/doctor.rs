@@ -58,6 +58,8 @@ fn print_report(report: &Report, is_configured: bool) {
             );
         } else if missing.any(|finding| finding.topic.starts_with("RDMA") || finding.topic.starts_with("DPDK")) {
             print_line("the node can start, but cannot use every link of `link`; see the lines with \"missing\"");
+        } else if report.findings.iter().any(|finding| finding.topic == "upgrade") {
+            print_line("the node can start; before its restart, see the lines with \"upgrade\"");
         } else {
             print_line("this machine has everything that the configuration needs");
         }

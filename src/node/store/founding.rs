@@ -147,6 +147,14 @@ pub(super) fn has_run_as_member(directory: &Path) -> bool {
     file.is_some_and(|file| file.level.is_some() && file.founding().is_some())
 }
 
+/// Returns whether the last node on this directory had an earlier release.
+pub(crate) fn awaits_upgrade(directory: &Path) -> bool {
+    let lacks_level = |file: Option<HistoryFile>| file.is_none_or(|file| file.level.is_none());
+    directory.join("identity.toml").exists()
+        && !directory.join(WAITING_FILE).exists()
+        && read_toml(&file_in(directory)).is_ok_and(lacks_level)
+}
+
 fn file_in(directory: &Path) -> PathBuf {
     directory.join(if directory.join(FILE).exists() { FILE } else { RESTORED_FILE })
 }

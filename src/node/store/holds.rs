@@ -21,7 +21,7 @@ pub(crate) const OPERATOR_HOLD: &str = "hold-0.1.3";
 pub(crate) const ENGINE_HOLD: &str = "hold-0.1.3-engine";
 
 /// The hold of release 0.1.3 for an earlier release.
-const EXPIRED_HOLD: &str = "way-back";
+pub(crate) const EXPIRED_HOLD: &str = "way-back";
 
 /// Returns the standing of a directory whose cluster has this level. A file that cannot be checked counts as a hold.
 pub(super) fn standing(directory: &Path, cluster: ClusterLevel) -> LevelStanding {

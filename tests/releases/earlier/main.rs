@@ -5,6 +5,7 @@
 #[path = "../bank.rs"]
 mod bank;
 mod configuration;
+mod doctor;
 mod engines;
 #[path = "../fixture.rs"]
 mod fixture;
