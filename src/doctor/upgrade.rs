@@ -93,7 +93,10 @@ fn cluster(config: &Config, report: &mut Report) {
     let options = config.client_options();
     let ask_in_plain = || ask(ClientOptions { credentials: None, ..options.clone() });
     match ask(options.clone()) {
-        Ok(overview) => judge(config, &overview, report),
+        Ok(overview) => {
+            judge(config, &overview, report);
+            owners(config, &overview, report);
+        }
         Err(_) if options.credentials.is_some() && config.members.len() > 1 && ask_in_plain().is_ok() => {
             report.unmet.push(
                 "the running nodes have no certificates, so this node would refuse them; set security.required = false \
@@ -142,6 +145,26 @@ fn judge(config: &Config, overview: &Overview, report: &mut Report) {
             TOPIC,
             "the cluster has engine.streams and no engine, so it will report the outage no_engine",
             "start an engine, or check the nodes with /health/live and `plimsoll wait`",
+        );
+    }
+}
+
+/// Names the shards in which a second kind of program may write.
+fn owners(config: &Config, overview: &Overview, report: &mut Report) {
+    if config.engine.streams {
+        report.suboptimal(
+            TOPIC,
+            "an engine's checkpoints no longer free plain records, and its shards refuse them",
+            "give plain records a shard of their own, and release them yourself",
+        );
+    }
+    let machines = (0..config.shards).filter(|shard| has_purpose(overview, *shard, Purpose::Machine));
+    let machines = Vec::from_iter(machines.map(|shard| shard.to_string()));
+    if !machines.is_empty() {
+        report.suboptimal(
+            TOPIC,
+            format!("a release no longer frees these shards of state machines: {}", machines.join(", ")),
+            "let each machine store its state, and give other programs shards of their own",
         );
     }
 }

@@ -59,7 +59,7 @@ fn doctor_names_the_steps_until_the_node_is_upgraded() {
 
     // Both releases accept the consent.
     fs::write(&file, format!("{text}\n[security]\ninsecure = true\n")).unwrap();
-    await_report(&cluster, 0, &["before its restart"]);
+    await_report(&cluster, 0, &["before its restart", "plain records"]);
     for program in [&earlier(), today()] {
         cluster.signal(NODE, Signal::TERM).unwrap();
         assert_eq!(cluster.wait(NODE).unwrap().code(), Some(0), "{}", cluster.log_tail(NODE));
@@ -84,4 +84,13 @@ fn doctor_fails_for_required_certificates_beside_plain_nodes() {
     await_report(&cluster, 1, &["set security.required = false", "operator.key"]);
     cluster.reconfigure(NODE, |config| config.security.required = false).unwrap();
     await_report(&cluster, 0, &["before its restart"]);
+}
+
+#[test]
+fn doctor_names_the_shards_of_state_machines() {
+    let cluster = start(&ClusterOptions { shards: 2, ..options(relax_timeouts) });
+    for arguments in ["kv put door open --shard 1", "kv store --shard 1"] {
+        crate::fixture::output_of(&mut command_on(&earlier(), &cluster, NODE, arguments));
+    }
+    await_report(&cluster, 0, &["shards of state machines: 1\n"]);
 }
