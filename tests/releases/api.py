@@ -6,7 +6,7 @@ hides are not compared.
 
 Fails if a type has grown so that programs break. A struct that users build may gain a field only if it has a
 constructor or `Default`. An enum may gain no variant, and a trait no required method. Types with `#[non_exhaustive]`
-are exempt.
+are exempt. An enum that gains this attribute has changed, and is printed as `PATH: exhaustive`.
 """
 
 import json
@@ -34,6 +34,10 @@ def inner_of(item: Item) -> Any:
 
 def is_hidden(item: Item) -> bool:
     return "doc(hidden)" in json.dumps(item["attrs"])
+
+
+def is_open_enum(item: Item) -> bool:
+    return kind_of(item) == "enum" and "non_exhaustive" in item["attrs"]
 
 
 def referenced_ids(node: Any) -> Iterator[int]:
@@ -148,6 +152,8 @@ class Crate:
         yield path, f"{kind_of(item)} {self.render(self.signature(item))}".strip()
         if kind_of(item) == "trait" and inner_of(item)["is_dyn_compatible"]:
             yield f"{path}: dyn", ""
+        if kind_of(item) == "enum" and not is_open_enum(item):
+            yield f"{path}: exhaustive", ""
         for member in filter(self.counts, self.members(item)):
             yield from self.describe(f"{path}::{member['name']}", member)
         for implementation in self.implementations(item):
@@ -197,7 +203,8 @@ def forbidden_growth(release: Crate, today: Crate) -> Iterator[str]:
         if key in today.exports:
             now = defaultdict(set, today.parts(key[0], today.exports[key]))
             for path, names in release.closed_parts(key[0], item):
-                yield from (f"{path} has gained {name}" for name in now[path] - names)
+                if path != key[0] or not is_open_enum(today.exports[key]):
+                    yield from (f"{path} has gained {name}" for name in now[path] - names)
 
 
 def lost_names(release: Crate, today: Crate) -> list[str]:
