@@ -250,6 +250,9 @@ enum plimsoll_status
     // Outcome: the node has dropped the requested entries. Its log begins with `index`. Functions that read a log
     // return it, too.
     PLIMSOLL_COMPACTED = 19,
+    // Outcome: not in the log, because an earlier record of this client and shard has failed. Submit the failed
+    // records again in their order. See plimsoll_client_set_strict_order.
+    PLIMSOLL_WITHDRAWN = 20,
     // A pointer is null that must not be.
     PLIMSOLL_NULL_ARGUMENT = -2,
     // A number is out of range, or the handle was inherited over fork.
@@ -1356,6 +1359,12 @@ plimsoll_status plimsoll_client_connect(const char *cluster,
                                         const struct plimsoll_tls_files *tls,
                                         uint32_t deadline_ms,
                                         struct plimsoll_client **client);
+
+// Sets whether a failed record also fails the later records of its shard that are submitted before the failure is
+// returned. That is the default, and leaves no gap: these records end as PLIMSOLL_WITHDRAWN, or the leader rejects
+// them for the same reason. PLIMSOLL_BAD_ARGUMENT: the client has already submitted a record.
+plimsoll_status plimsoll_client_set_strict_order(struct plimsoll_client *client,
+                                                 bool is_strict);
 
 // Appends a record, and waits until a quorum has it. Then `*index` is its index in the shard. Any other outcome is the
 // returned status. After PLIMSOLL_UNKNOWN the record may be in the log; after any other status it is not.

@@ -155,6 +155,10 @@ class Client {
         client_.reset(client);
     }
 
+    /// Sets whether a failed record also fails the later outstanding records of its shard, which is the default. Call
+    /// it before the first record.
+    void set_strict_order(bool is_strict) { check(plimsoll_client_set_strict_order(get(), is_strict)); }
+
     /// Appends a record, and returns its index once a quorum has it. Throws `Error` otherwise. Only with the status
     /// PLIMSOLL_UNKNOWN may the record be in the log.
     uint64_t append(uint32_t shard, std::string_view record) {

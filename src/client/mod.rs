@@ -31,6 +31,8 @@
 //!   `acks` a change of leader may still lose the record: see [`Client::fate`].
 //! - **Order.** The committed submits of one client to one shard are in the log in the order of submission. A submit
 //!   with an unknown outcome may still commit, but only ahead of everything submitted after that outcome.
+//! - **No gap.** If a submit fails, so do the submits to its shard that were made before [`Client::poll`] returned that
+//!   failure, unless [`ClientOptions::strict_order`] is off.
 //! - **No duplicates.** The client retries a submit only if the record is certainly not in the log and cannot get
 //!   there. If an answer is lost, or the leader is silent for half a deadline, it reads the log to find out. A
 //!   record that is longer than an entry has its whole deadline. The outcome stays unknown only if no majority answers
@@ -319,6 +321,18 @@ impl Client {
     /// Changes the deadline of submits, also of the outstanding ones.
     pub(crate) fn set_submit_deadline(&mut self, deadline: Duration) {
         self.submitter.set_deadline(deadline);
+    }
+
+    /// Withdraws the last submit in a strict order, for a caller that holds back the failure of an earlier submit.
+    #[cfg(feature = "node")]
+    pub(crate) fn withdraw_after_failure(&mut self, request: RequestId) {
+        self.submitter.withdraw_after_failure(request, self.time(Instant::now()));
+    }
+
+    /// Changes [`ClientOptions::strict_order`]. Call it before the first submit, because a connection stays strict.
+    #[cfg(feature = "node")]
+    pub(crate) fn set_strict_order(&mut self, is_strict: bool) {
+        self.submitter.options.strict_order = is_strict;
     }
 
     /// Converts a time from the submitter's clock.

@@ -51,8 +51,9 @@ pub struct ClientOptions {
     pub outstanding_bytes_max: usize,
     /// Time for which [`super::Client::poll`] spins before it blocks.
     pub spin: Duration,
-    /// Whether an uncommitted submit withdraws later ones of its shard. Unsent ones then end as
-    /// [`SubmitOutcome::Withdrawn`]. The leader rejects the submits that were sent after a rejected submit.
+    /// Whether a failed submit also fails the later outstanding submits of its shard, so that the log has no gap. They
+    /// end as [`SubmitOutcome::Withdrawn`], or the leader rejects them. An `AsyncClient` keeps that order for each
+    /// task. Turn it off if the records are independent.
     pub strict_order: bool,
 }
 
@@ -100,8 +101,8 @@ pub enum ClientError {
 }
 
 impl ClientOptions {
-    /// Creates options with a deadline of 10 s, 2 s to connect, 4096 submits or 80 MiB outstanding, and 50 us of
-    /// spinning.
+    /// Creates options with a deadline of 10 s, 2 s to connect, 4096 submits or 80 MiB outstanding, 50 us of spinning,
+    /// and a strict order.
     pub fn new(cluster: ClusterId, members: Vec<(NodeId, Address)>) -> ClientOptions {
         ClientOptions {
             cluster,
@@ -115,7 +116,7 @@ impl ClientOptions {
             outstanding_max: 4096,
             outstanding_bytes_max: RECORD_BYTES_MAX + (16 << 20),
             spin: Duration::from_micros(50),
-            strict_order: false,
+            strict_order: true,
         }
     }
 

@@ -78,7 +78,7 @@ pub enum SubmitOutcome {
     /// Rejected: the client's certificate has no role that allows the submit, or the shard is reserved for Kafka or has
     /// a writer.
     Forbidden,
-    /// Not sent: an earlier submit of the shard failed
+    /// Not in the log: an earlier submit of the shard failed
     /// ([`ClientOptions::strict_order`](super::ClientOptions::strict_order)), or the client was inherited over
     /// `fork`.
     Withdrawn,
@@ -140,6 +140,12 @@ impl SubmitOutcome {
     /// Whether the outcome is [`SubmitOutcome::Committed`]. That proves a commit only with [`Acks::Quorum`].
     pub fn is_committed(self) -> bool {
         matches!(self, SubmitOutcome::Committed { .. })
+    }
+
+    /// Whether a strict order withdraws the shard's new submits until the caller has seen this outcome. A withdrawal
+    /// does not count, or a caller that replaces each ended submit would never commit again.
+    pub(crate) fn withdraws_later(self) -> bool {
+        !self.is_committed() && self != SubmitOutcome::Withdrawn
     }
 }
 

@@ -55,6 +55,7 @@ const TEXTS: &[(Status, &CStr)] = &[
     (Status::Unregistered, c"rejected: the stream is not registered"),
     (Status::EpochClosed, c"rejected: the record's epoch accepts no records"),
     (Status::Compacted, c"the node has dropped the requested entries"),
+    (Status::Withdrawn, c"withdrawn: an earlier record of the shard has failed"),
     (Status::NullArgument, c"a pointer is null that must not be"),
     (Status::BadArgument, c"a number is out of range, or the handle was inherited over fork"),
     (Status::BadUtf8, c"a string is not UTF-8"),

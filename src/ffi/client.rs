@@ -3,7 +3,7 @@
 
 use core::ffi::c_char;
 use core::time::Duration;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use super::Status;
@@ -14,8 +14,8 @@ use super::call_error::CallError;
 use super::stream::parse_acks;
 use super::types::{Completion, Stamp};
 use crate::client::{
-    self, CheckpointRequestError, Client, ClientError, ClientOptions, RequestId, ResyncError, Submit, SubmitError,
-    SubmitOutcome,
+    self, BusyReason, CheckpointRequestError, Client, ClientError, ClientOptions, RequestId, ResyncError, Submit,
+    SubmitError, SubmitOutcome,
 };
 use crate::config::load_client;
 use crate::os::fork::ForkGeneration;
@@ -63,31 +63,57 @@ pub(super) struct ClientState {
     user_data: BTreeMap<RequestId, u64>,
     /// Completions that the caller has not fetched.
     ended: VecDeque<client::Completion>,
+    /// The failures in `ended` that withdraw new submits.
+    failures: BTreeSet<(ShardId, RequestId)>,
+    has_submitted: bool,
 }
 
 impl ClientState {
     fn boxed(options: ClientOptions) -> Result<*mut ClientHandle, CallError> {
-        let state =
-            ClientState { client: Client::connect(options)?, user_data: BTreeMap::new(), ended: VecDeque::new() };
+        let state = ClientState {
+            client: Client::connect(options)?,
+            user_data: BTreeMap::new(),
+            ended: VecDeque::new(),
+            failures: BTreeSet::new(),
+            has_submitted: false,
+        };
         Ok(Box::into_raw(Box::new(ClientHandle { cell: HandleCell::new(state) })))
     }
 
     fn poll(&mut self, timeout: Duration) {
         let mut completions = Vec::new();
         self.client.poll(timeout, &mut completions);
+        let failed = completions.iter().filter(|ended| ended.outcome.withdraws_later());
+        self.failures.extend(failed.map(|ended| (ended.shard, ended.request)));
         self.ended.extend(completions);
+    }
+
+    fn submit(&mut self, submit: Submit<'_>) -> Result<RequestId, SubmitError> {
+        let request = self.client.submit(submit)?;
+        self.has_submitted = true;
+        if self.failures.range((submit.shard, RequestId(0))..(submit.shard, request)).next().is_some() {
+            self.client.withdraw_after_failure(request);
+        }
+        Ok(request)
+    }
+
+    /// Removes a completion from `ended`, for the caller.
+    fn fetch(&mut self, at: usize) -> Option<client::Completion> {
+        let ended = self.ended.remove(at)?;
+        self.failures.remove(&(ended.shard, ended.request));
+        Some(ended)
     }
 
     fn append(&mut self, submit: Submit<'_>) -> Result<u64, CallError> {
         let request = loop {
-            match self.client.submit(submit) {
+            match self.submit(submit) {
                 Err(SubmitError::Full) => self.poll(WAIT_MAX),
                 submitted => break submitted?,
             }
         };
         let outcome = loop {
             let at = self.ended.iter().rposition(|completion| completion.request == request);
-            match at.and_then(|at| self.ended.remove(at)) {
+            match at.and_then(|at| self.fetch(at)) {
                 Some(completion) => break completion.outcome,
                 None => self.poll(WAIT_MAX),
             }
@@ -110,7 +136,8 @@ fn completion(outcome: SubmitOutcome, user_data: u64) -> Completion {
             return Completion { status: Status::NotLeader, leader: leader.map_or(0, |leader| leader.0), ..empty };
         }
         SubmitOutcome::Unknown | SubmitOutcome::Deadline => Status::Unknown,
-        SubmitOutcome::Busy(_) | SubmitOutcome::Withdrawn => Status::Busy,
+        SubmitOutcome::Withdrawn | SubmitOutcome::Busy(BusyReason::Earlier) => Status::Withdrawn,
+        SubmitOutcome::Busy(_) => Status::Busy,
         SubmitOutcome::LogFull => Status::LogFull,
         SubmitOutcome::Invalid | SubmitOutcome::Forbidden => Status::Invalid,
         SubmitOutcome::Stopping => Status::Stopping,
@@ -190,6 +217,24 @@ pub unsafe extern "C" fn plimsoll_client_connect(
     })
 }
 
+/// Sets whether a failed record also fails the later records of its shard that are submitted before the failure is
+/// returned. That is the default, and leaves no gap: these records end as PLIMSOLL_WITHDRAWN, or the leader rejects
+/// them for the same reason. PLIMSOLL_BAD_ARGUMENT: the client has already submitted a record.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_client_set_strict_order(client: *mut ClientHandle, is_strict: bool) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a valid pointer or null.
+        unsafe { reference(client)? }.cell.with(|state| {
+            if state.has_submitted {
+                let why = "the client has submitted records; set the order before the first record";
+                return Err(CallError::with_message(Status::BadArgument, &why));
+            }
+            state.client.set_strict_order(is_strict);
+            Ok(())
+        })
+    })
+}
+
 /// Appends a record, and waits until a quorum has it. Then `*index` is its index in the shard. Any other outcome is the
 /// returned status. After PLIMSOLL_UNKNOWN the record may be in the log; after any other status it is not.
 #[unsafe(no_mangle)]
@@ -224,7 +269,7 @@ pub unsafe extern "C" fn plimsoll_client_submit(
         let (client, payload) = unsafe { (reference(client)?, slice(bytes, len)?) };
         let acks: types::Acks = parse_acks(acks)?;
         client.cell.with(|state| {
-            let request = state.client.submit(Submit { acks, ..Submit::new(ShardId(shard), payload) })?;
+            let request = state.submit(Submit { acks, ..Submit::new(ShardId(shard), payload) })?;
             state.user_data.insert(request, user_data);
             Ok(())
         })
@@ -248,7 +293,9 @@ pub unsafe extern "C" fn plimsoll_client_poll(
         client.cell.with(|state| {
             let timeout = if state.ended.is_empty() { Duration::from_micros(timeout_us) } else { Duration::ZERO };
             state.poll(timeout.min(WAIT_MAX));
-            for ended in state.ended.drain(..capacity.min(state.ended.len())) {
+            while array.len() < capacity
+                && let Some(ended) = state.fetch(0)
+            {
                 array.push(completion(ended.outcome, state.user_data.remove(&ended.request).unwrap_or_default()));
             }
             count.set(array.len());

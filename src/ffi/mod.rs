@@ -47,7 +47,8 @@ pub use self::checkpoint::{plimsoll_checkpoint_begin, plimsoll_checkpoint_save, 
 pub use self::client::{
     ClientHandle, TlsFiles, plimsoll_client_append, plimsoll_client_close, plimsoll_client_connect,
     plimsoll_client_descriptor, plimsoll_client_open, plimsoll_client_poll, plimsoll_client_release,
-    plimsoll_client_resync_engine, plimsoll_client_save_checkpoint, plimsoll_client_submit,
+    plimsoll_client_resync_engine, plimsoll_client_save_checkpoint, plimsoll_client_set_strict_order,
+    plimsoll_client_submit,
 };
 pub use self::engine::{Bookmark, EngineCallbacks, EngineExtras, SafeBatch, SafeRecord, StopReason, TableDigest};
 pub use self::error::{

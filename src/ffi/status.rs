@@ -5,6 +5,7 @@
 /// PLIMSOLL_COMPACTED at once if that is already known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(i32)]
+#[non_exhaustive]
 pub enum Status {
     /// Success. For a request: accepted.
     Ok = 0,
@@ -40,6 +41,9 @@ pub enum Status {
     /// Outcome: the node has dropped the requested entries. Its log begins with `index`. Functions that read a log
     /// return it, too.
     Compacted = 19,
+    /// Outcome: not in the log, because an earlier record of this client and shard has failed. Submit the failed
+    /// records again in their order. See plimsoll_client_set_strict_order.
+    Withdrawn = 20,
 
     /// A pointer is null that must not be.
     NullArgument = -2,

@@ -58,7 +58,8 @@ impl ClusterAccess {
         has_file: bool,
     ) -> Result<ClusterAccess, ClientError> {
         let deadline = options.deadline;
-        let client = Client::connect(options)?;
+        // Commands go one at a time. In a strict order, a rejected command would also reject the state that makes room.
+        let client = Client::connect(ClientOptions { strict_order: false, ..options })?;
         let reader = client.reader(shard, Index(1))?.with_state_parts();
         Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), has_file, client, reader })
     }

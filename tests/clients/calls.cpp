@@ -55,6 +55,22 @@ void append_keeps_other_completions(plimsoll::Client &client) {
     expect(ended.size() == 1 && ended[0].user_data == 7 && ended[0].index < index, "the earlier completion");
 }
 
+/// The client's role forbids records. Returns the status of a record that follows a failure which is not polled yet.
+plimsoll_status status_after_failure(plimsoll::Client client, bool is_strict) {
+    if (!is_strict) client.set_strict_order(false);
+    expect(client.submit(0, "first", 1), "room");
+    uint64_t index = 0;
+    const uint8_t second = 2;
+    expect(plimsoll_client_append(client.get(), 0, &second, 1, &index) != PLIMSOLL_OK, "a failure after the first");
+    expect_error(PLIMSOLL_BAD_ARGUMENT, "before the first record", [&] { client.set_strict_order(true); });
+    expect(client.submit(0, "later", 2), "room");
+    for (;;) {
+        for (const plimsoll_completion &completion : client.poll(1s)) {
+            if (completion.user_data == 2) return completion.status;
+        }
+    }
+}
+
 void writer_continues_after_its_predecessor(plimsoll::Client &client) {
     plimsoll::Writer first = client.writer(6);
     for (uint64_t number = 1; number <= 100; number++) expect(first.submit(number, std::to_string(number)), "room");
@@ -85,6 +101,8 @@ int main(int argc, char **argv) try {
     submits_end_once_and_in_order(client);
     append_keeps_other_completions(client);
     writer_continues_after_its_predecessor(client);
+    expect(status_after_failure(client_as(address, folder, "operator"), true) == PLIMSOLL_WITHDRAWN, "no gap");
+    expect(status_after_failure(client_as(address, folder, "operator"), false) == PLIMSOLL_INVALID, "its own outcome");
     int descriptor = -1;
     expect(plimsoll_client_descriptor(client.get(), &descriptor) == PLIMSOLL_OK && descriptor >= 0, "a descriptor");
     expect(plimsoll_client_append(nullptr, 0, nullptr, 0, nullptr) == PLIMSOLL_NULL_ARGUMENT, "a null pointer");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use plimsoll::client::{AppendError, AsyncClient, Client, ClientOptions, SubmitError};
+use plimsoll::client::{AppendError, AsyncClient, Client, ClientOptions, SubmitError, SubmitOutcome};
 use plimsoll::local::ClusterOptions;
 use plimsoll::types::{Index, NodeId, ShardId};
 use tokio::task::JoinSet;
@@ -90,6 +90,32 @@ async fn records_of_many_tasks_arrive_once_and_in_order_while_the_leader_is_kill
     tasks.join_all().await;
     let last = client.append(SHARD, "last").await.unwrap();
     assert_eq!(records.next().await.unwrap().unwrap().id, last, "no record is in the log twice");
+}
+
+#[tokio::test]
+async fn rejection_withdraws_the_later_records_of_its_task_and_no_others() {
+    let shape = ClusterOptions { nodes: 1, shards: 2, segment_mib: 8, capacity_mib: 32, ..stable() };
+    let cluster = crate::health::started("async-order", shape);
+    let client = AsyncClient::connect(ClientOptions { deadline: PATIENCE, ..cluster.client_options() }).await.unwrap();
+    let long = vec![7; 1_000_000];
+    while client.append(ShardId(1), long.clone()).await.is_ok() {}
+
+    // This task submits once the appends below are outstanding.
+    let other = client.clone();
+    let other = tokio::spawn(async move { tokio::join!(biased; other.append(SHARD, "x"), other.append(SHARD, "y")) });
+    let (a, b, c) =
+        tokio::join!(biased; client.append(SHARD, "a"), client.append(SHARD, long), client.append(SHARD, "c"));
+    a.unwrap();
+    assert_eq!([b, c], [SubmitOutcome::LogFull, SubmitOutcome::Withdrawn].map(|it| Err(AppendError::Outcome(it))));
+    assert!(matches!(other.await.unwrap(), (Ok(_), Ok(_))));
+    let (empty, after) = tokio::join!(biased; client.append(SHARD, ""), client.append(SHARD, "after"));
+    assert!(empty.is_err() && after == Err(AppendError::Outcome(SubmitOutcome::Withdrawn)));
+    client.append(SHARD, "z").await.unwrap();
+
+    let mut records = client.follow(SHARD, Index(1)).await.unwrap();
+    for expected in ["a", "x", "y", "z"] {
+        assert_eq!(records.next().await.unwrap().unwrap().payload, expected.as_bytes());
+    }
 }
 
 #[test]

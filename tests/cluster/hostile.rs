@@ -363,6 +363,8 @@ fn every_one_of_100000_concurrent_submits_has_an_outcome() {
     cluster.await_leaders().unwrap();
     let mut options = cluster.client_options();
     options.outstanding_max = 100_000;
+    // Each submit must reach the leader, even after a rejection.
+    options.strict_order = false;
     let mut client = Client::connect(options).unwrap();
     for number in 0..100_000 {
         client.submit(Submit::new(SHARD, &payload(number, 16))).unwrap();

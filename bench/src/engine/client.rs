@@ -65,6 +65,8 @@ impl EngineClient {
         if transport == Transport::Tcp {
             let options = client::ClientOptions {
                 deadline: DEADLINE,
+                // Each record has an outcome of its own, as on a ring.
+                strict_order: false,
                 outstanding_max: OUTSTANDING_MAX,
                 outstanding_bytes_max: OUTSTANDING_BYTES_MAX.max(2 * bytes),
                 ..cluster.client_options()

@@ -2,6 +2,7 @@
 
 mod driver;
 mod follow;
+mod sequence;
 mod writer;
 
 use core::fmt;
@@ -13,6 +14,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 
 use self::driver::{ClientDriver, QueuedSubmit};
 pub use self::follow::{OwnedRecord, RecordStream};
+use self::sequence::OpenSequences;
 pub use self::writer::AsyncWriter;
 use super::inherited::check_process;
 use super::{
@@ -42,6 +44,7 @@ pub struct AsyncClient {
     view: Arc<SharedView>,
     /// Held while the writer of a shard is opened.
     openings: Arc<Mutex<BTreeMap<ShardId, Arc<Mutex<()>>>>>,
+    sequences: Arc<OpenSequences>,
     generation: ForkGeneration,
 }
 
@@ -70,7 +73,13 @@ impl AsyncClient {
         let view = Arc::clone(&client.view);
         let driver = ClientDriver::new(client, submits).map_err(|error| ClientError::System(error.to_string()))?;
         tokio::spawn(driver.run());
-        Ok(AsyncClient { queue, view, openings: Arc::default(), generation: ForkGeneration::current() })
+        Ok(AsyncClient {
+            queue,
+            view,
+            openings: Arc::default(),
+            sequences: Arc::default(),
+            generation: ForkGeneration::current(),
+        })
     }
 
     /// Appends a record, and returns its entry once a quorum has it. The client follows changes of the leader, and
@@ -78,6 +87,9 @@ impl AsyncClient {
     ///
     /// A record is behind every record whose `append` has returned before. If the future is dropped, the record may
     /// still commit.
+    ///
+    /// A task may have several appends to a shard outstanding. If one fails, the later ones end as
+    /// [`SubmitOutcome::Withdrawn`], unless [`ClientOptions::strict_order`] is off. The appends of other tasks go on.
     pub async fn append(&self, shard: ShardId, payload: impl Into<Vec<u8>>) -> Result<EntryId, AppendError> {
         self.send(Submit::new(shard, &[]), payload.into()).await
     }
@@ -133,10 +145,16 @@ impl AsyncClient {
             return Err(AppendError::Outcome(SubmitOutcome::Withdrawn));
         }
         let (reply, outcome) = oneshot::channel();
+        let mut place = self.view.options.strict_order.then(|| self.sequences.join(fields.shard));
+        let sequence = place.as_ref().map(|place| Arc::clone(&place.sequence));
         // The task ends early only with its runtime.
-        let queued = self.queue.send(QueuedSubmit { fields, payload, reply }).await;
+        let queued = self.queue.send(QueuedSubmit { fields, payload, sequence, reply }).await;
         queued.map_err(|_| AppendError::Outcome(SubmitOutcome::Withdrawn))?;
-        outcome.await.unwrap_or(Err(AppendError::Outcome(SubmitOutcome::Unknown)))
+        let result = outcome.await.unwrap_or(Err(AppendError::Outcome(SubmitOutcome::Unknown)));
+        if let Some(place) = &mut place {
+            place.has_failed = result.is_err();
+        }
+        result
     }
 }
 

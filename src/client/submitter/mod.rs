@@ -165,7 +165,20 @@ impl Submitter {
         {
             return Err(SubmitError::Full);
         }
-        Ok(self.enqueue(submit, false, now))
+        let request = self.enqueue(submit, false, now);
+        let is_failure = |ended: &Completion| ended.shard == submit.shard && ended.outcome.withdraws_later();
+        if self.options.strict_order && self.completions.iter().any(is_failure) {
+            self.withdraw_after_failure(request, now);
+        }
+        Ok(request)
+    }
+
+    /// Ends a new submit for `strict_order`, because its caller has yet to see the failure of an earlier submit.
+    pub(crate) fn withdraw_after_failure(&mut self, RequestId(id): RequestId, now: Time) {
+        if let Some(shard) = self.pending.get(&id).map(|pending| pending.shard).filter(|_| self.options.strict_order) {
+            self.route(shard).remove(id);
+            self.complete(id, SubmitOutcome::Withdrawn, now);
+        }
     }
 
     /// Accepts a writer's record with its generation and number, or without a payload its opening. The writer keeps the

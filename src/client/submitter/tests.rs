@@ -455,6 +455,18 @@ fn strict_order_withdraws_a_lost_submit_that_is_not_in_the_log() {
 }
 
 #[test]
+fn strict_order_withdraws_new_submits_until_the_caller_has_the_failure() {
+    let (mut script, requests) = Script::with_submits(1);
+    script.submitter.options.strict_order = true;
+    script.answer(0, requests[0], Outcome::LogFull);
+    script.submit();
+    assert_eq!(script.submitter.completions.pop_front().unwrap().outcome, SubmitOutcome::LogFull);
+    script.submit();
+    script.expect(0, Sent::Submit { serial: 3, term: 3 });
+    assert_eq!(script.outcomes(), [(2, SubmitOutcome::Withdrawn)]);
+}
+
+#[test]
 fn long_record_may_use_its_whole_deadline() {
     let (mut script, request) = Script::with_long_record();
     script.now = script.now.plus(OPTIONS.deadline - OPTIONS.retry_pause);

@@ -450,7 +450,7 @@ fn disconnected_client_reconnects_for_its_next_request() {
 
 #[test]
 fn strict_client_withdraws_submits_after_a_failure() {
-    let (mut client, node) = connect(ClientOptions { strict_order: true, ..options(&[]) }, |mut end, _| {
+    let (mut client, node) = connect(options(&[]), |mut end, _| {
         settle_at(&mut end);
         let asked = end.next();
         end.outcome(&asked, wire::Outcome::LogFull);

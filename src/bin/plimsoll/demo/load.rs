@@ -97,7 +97,6 @@ impl<'a> Load<'a> {
         printer: &'a ProgressPrinter,
     ) -> Result<Load<'a>, CommandError> {
         options.deadline = PATIENCE;
-        options.strict_order = true;
         let client = Client::connect(options.clone())?;
         // Limits the records in flight, so that a leader can be killed in the middle of a short file.
         let records = source.count().unwrap_or(u64::MAX);
