@@ -1455,6 +1455,7 @@ plimsoll_status plimsoll_transactions_open(struct plimsoll_client *client,
 // from which it has all of them, for plimsoll_transactions_seek.
 //
 // PLIMSOLL_INVALID: the reader's stamp is from another history, or from an epoch that the cluster has not reached.
+// Or the cluster was restored or imported, and the stamp came without a history: use plimsoll_transactions_resume.
 plimsoll_status plimsoll_transactions_next(struct plimsoll_transactions *reader,
                                            uint64_t timeout_us,
                                            struct plimsoll_transaction *transaction,

@@ -106,6 +106,9 @@ newtype! {
 pub struct FoundingId(core::num::NonZero<u64>);
 
 impl FoundingId {
+    /// The upper 16 bits of an id that a restore or an import has drawn.
+    const RESTORED_TAG: u64 = 0x5e57;
+
     /// Returns the founding with this number. 0 stands for none.
     pub fn new(number: u64) -> Option<FoundingId> {
         core::num::NonZero::new(number).map(FoundingId)
@@ -114,6 +117,22 @@ impl FoundingId {
     /// Returns the number, which is never 0.
     pub fn get(self) -> u64 {
         self.0.get()
+    }
+
+    /// Returns this random id, changed so that it tells whether the cluster begins with a restore or an import.
+    #[cfg(feature = "node")]
+    pub(crate) fn tagged(self, is_restored: bool) -> FoundingId {
+        if is_restored == self.is_restored() {
+            return self;
+        }
+        let tag = if is_restored { FoundingId::RESTORED_TAG } else { !FoundingId::RESTORED_TAG };
+        FoundingId::new(tag << 48 | self.get() & u64::MAX >> 16).expect("the tag is not 0")
+    }
+
+    /// Whether the cluster has begun with a restore or an import. Releases up to 0.1.3 have tagged no id.
+    #[cfg(feature = "client")]
+    pub(crate) fn is_restored(self) -> bool {
+        self.get() >> 48 == FoundingId::RESTORED_TAG
     }
 
     /// Returns the id that a restored node states until its cluster has drawn the lower half.

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Client, after};
+use super::inherited::check_process;
+use super::{Client, ClientError, after};
 use crate::types::{FoundingId, NodeId};
 use crate::wire::founding::Origin;
 
@@ -22,12 +23,15 @@ impl Client {
     }
 
     /// Returns the founding with which this client stays, if some node states it within `timeout`.
-    pub(super) fn await_founding(&mut self, timeout: Duration) -> Option<FoundingId> {
+    pub(crate) fn await_founding(&mut self, timeout: Duration) -> Result<FoundingId, ClientError> {
+        check_process(self.generation)?;
         self.await_statement(timeout, |client| client.own_founding().is_some());
-        self.own_founding()
+        let what = "no node knows the cluster's history yet; start all nodes";
+        self.own_founding().ok_or_else(|| ClientError::AllFailed(what.to_owned()))
     }
 
-    fn own_founding(&self) -> Option<FoundingId> {
+    /// Returns the founding with which this client stays, once a node has stated it.
+    pub(crate) fn own_founding(&self) -> Option<FoundingId> {
         self.view.lock().founding.filter(|founding| !founding.is_provisional())
     }
 

@@ -54,7 +54,9 @@ impl From<TransactionReadError> for CallError {
             TransactionReadError::NoStreams => Status::NoStreams,
             TransactionReadError::Dropped { .. } => Status::Compacted,
             TransactionReadError::Entry { .. } => Status::Corrupt,
-            TransactionReadError::OtherHistory { .. } | TransactionReadError::FutureEpoch { .. } => Status::Invalid,
+            TransactionReadError::OtherHistory { .. }
+            | TransactionReadError::HistoryNeeded { .. }
+            | TransactionReadError::FutureEpoch { .. } => Status::Invalid,
         };
         CallError::with_message(status, &error)
     }
@@ -99,6 +101,7 @@ pub unsafe extern "C" fn plimsoll_transactions_open(
 /// from which it has all of them, for plimsoll_transactions_seek.
 ///
 /// PLIMSOLL_INVALID: the reader's stamp is from another history, or from an epoch that the cluster has not reached.
+/// Or the cluster was restored or imported, and the stamp came without a history: use plimsoll_transactions_resume.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_transactions_next(
     reader: *mut TransactionsHandle,

@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
     /// First stamp to read with --transactions [default: the first from which the log has all transactions]
     #[arg(long, value_name = "EPOCH/TIMESTAMP", requires = "transactions", value_parser = parse_stamp)]
     from_stamp: Option<Stamp>,
-    /// History that --json has printed with the stamp; fails if the cluster was restored or imported since then
+    /// History that --json has printed with the stamp; needed if the cluster was restored or imported
     #[arg(long, value_name = "ID", requires = "from_stamp", conflicts_with = "backup", value_parser = parse_history)]
     history: Option<u64>,
     /// Read the backup in this directory instead of a cluster

@@ -15,10 +15,12 @@ use core::time::Duration;
 
 use self::merge::StreamMerge;
 use self::remote::RemoteLogs;
+use self::search::stamp_after;
 use super::{ClientError, ClientOptions, Reader, after};
 use crate::types::{Index, NodeId, ShardId, Stamp};
 use crate::watermark::epochs::Registry;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
+use crate::wire::attach::history_of;
 
 /// A transaction that every engine of the cluster applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +60,13 @@ pub enum TransactionReadError {
          or imported, and gives the same stamps to other transactions; rebuild your copy of the transactions"
     )]
     OtherHistory { saved: u64, found: u64 },
+    /// The stamp `wanted` came without its history. The cluster was restored or imported, and has the history `found`.
+    #[error(
+        "the stamp {wanted} needs its history, because the cluster was restored or imported, and gives earlier stamps \
+         to other transactions. If you saved the stamp before that, rebuild your copy of the transactions. For a stamp \
+         of the present cluster, add `--history {found:014x}`, or call `resume` with that history"
+    )]
+    HistoryNeeded { wanted: Stamp, found: u64 },
     /// The cluster has not reached the epoch of the stamp `wanted`.
     #[error(
         "the cluster has not reached the epoch of the stamp {wanted}; correct the stamp, or rebuild your copy of the \
@@ -70,15 +79,15 @@ pub enum TransactionReadError {
 /// transaction. It works with and without bundles.
 ///
 /// The reader begins with the oldest stamp from which the log has all transactions, unless
-/// [`TransactionReader::seek`] names a stamp. Transactions with equal stamps come in the order of their streams; a
+/// [`TransactionReader::resume`] names a stamp. Transactions with equal stamps come in the order of their streams; a
 /// takeover issues no stamp twice.
 ///
 /// ```no_run
 /// # use core::time::Duration;
 /// # use plimsoll::{ClientOptions, Stamp, TransactionReadError, TransactionReader};
-/// # fn export(options: ClientOptions, from: Stamp) -> Result<(), TransactionReadError> {
+/// # fn export(options: ClientOptions, history: u64, from: Stamp) -> Result<(), TransactionReadError> {
 /// let mut reader = TransactionReader::open_any(options)?;
-/// reader.seek(from);
+/// reader.resume(history, from);
 /// reader.confirm(Duration::from_secs(5))?;
 /// while let Some(transaction) = reader.next_transaction(Duration::ZERO)? {
 ///     println!("{} bytes at {}", transaction.bytes.len(), transaction.stamp);
@@ -94,6 +103,8 @@ pub struct TransactionReader {
     unchecked_history: Option<u64>,
     /// The stamp that the caller has named, until the cluster is known to have reached its epoch.
     unchecked_stamp: Option<Stamp>,
+    /// The latest stamp that this reader has led its caller to. A seek up to there needs no history.
+    reached: Stamp,
 }
 
 impl super::Client {
@@ -129,12 +140,16 @@ impl TransactionReader {
             merge: StreamMerge::new(None),
             unchecked_history: None,
             unchecked_stamp: None,
+            reached: stamp_after(Stamp::default()),
         })
     }
 
     /// Continues with the first transaction whose stamp is `from` or later. No transaction needs to have that stamp.
     /// The next read finds the place by a binary search, or fails with [`TransactionReadError::Dropped`] or
     /// [`TransactionReadError::FutureEpoch`]. For a stamp that you have saved, use [`TransactionReader::resume`].
+    ///
+    /// In a cluster that was restored or imported, the read fails with [`TransactionReadError::HistoryNeeded`] unless
+    /// this reader has reached the stamp before, or has named it in an error.
     pub fn seek(&mut self, from: Stamp) {
         self.merge = StreamMerge::new(Some(from));
         self.unchecked_history = None;
@@ -152,7 +167,7 @@ impl TransactionReader {
     /// Returns the id of the cluster's history, which an engine's bookmark has, too. It never changes for this reader.
     /// Fails if no node knows it within `timeout`, as before the cluster's first election.
     pub fn history(&mut self, timeout: Duration) -> Result<u64, TransactionReadError> {
-        Ok(self.logs.history(timeout)?)
+        Ok(history_of(self.logs.founding(timeout)?))
     }
 
     /// Continues with the oldest stamp from which the log has all transactions.
@@ -177,17 +192,26 @@ impl TransactionReader {
     pub fn next_transaction(&mut self, wait: Duration) -> Result<Option<SafeTransaction<'_>>, TransactionReadError> {
         self.logs.begin_call(after(wait))?;
         self.check_start()?;
-        self.merge.next(&mut self.logs)
+        let next = self.merge.next(&mut self.logs);
+        match &next {
+            Ok(Some(transaction)) => self.reached = self.reached.max(stamp_after(transaction.stamp)),
+            Err(TransactionReadError::Dropped { first, .. }) => self.reached = self.reached.max(*first),
+            _ => {}
+        }
+        next
     }
 
-    /// Fails if the place that the caller has named is not from this cluster.
+    /// Fails if the place that the caller has named may not be from this cluster.
     fn check_start(&mut self) -> Result<(), TransactionReadError> {
         let Some(wanted) = self.unchecked_stamp else { return Ok(()) };
-        if let Some(saved) = self.unchecked_history {
-            let found = self.history(self.logs.deadline())?;
-            if found != saved {
-                return Err(TransactionReadError::OtherHistory { saved, found });
+        let founding = self.logs.founding(self.logs.deadline())?;
+        let found = history_of(founding);
+        match self.unchecked_history {
+            Some(saved) if saved != found => return Err(TransactionReadError::OtherHistory { saved, found }),
+            None if founding.is_restored() && wanted > self.reached => {
+                return Err(TransactionReadError::HistoryNeeded { wanted, found });
             }
+            _ => {}
         }
         if !self.logs.has_epoch(wanted.epoch)? {
             return Err(TransactionReadError::FutureEpoch { wanted });

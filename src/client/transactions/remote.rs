@@ -9,11 +9,10 @@ use super::{StreamExtent, StreamLogs};
 use crate::client::inherited::check_process;
 use crate::client::{ClientError, Reader, Records, after};
 use crate::log::record::{self, RecordKind};
-use crate::types::{Epoch, Index, NodeId, ShardId, Stamp};
+use crate::types::{Epoch, FoundingId, Index, NodeId, ShardId, Stamp};
 use crate::watermark::encoding::{Decoder, RecordBound};
 use crate::watermark::epochs::Registry;
 use crate::watermark::{REGISTRY_SHARD, StreamBase};
-use crate::wire::attach::history_of;
 use crate::wire::client::Request;
 
 /// Reads all streams through the connections of one reader.
@@ -51,12 +50,9 @@ impl RemoteLogs {
         Ok(())
     }
 
-    /// Returns the cluster's history, if some node states it within `timeout`.
-    pub(super) fn history(&mut self, timeout: Duration) -> Result<u64, ClientError> {
-        check_process(self.reader.client.generation)?;
-        let what = "no node knows the cluster's history yet; start all nodes";
-        let founding = self.reader.client.await_founding(timeout);
-        founding.map(history_of).ok_or_else(|| ClientError::AllFailed(what.to_owned()))
+    /// Returns the cluster's founding, if some node states it within `timeout`.
+    pub(super) fn founding(&mut self, timeout: Duration) -> Result<FoundingId, ClientError> {
+        self.reader.client.await_founding(timeout)
     }
 
     /// The time for which a request waits.

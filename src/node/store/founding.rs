@@ -115,7 +115,7 @@ impl TimedFounding {
 
 /// Draws a founding, and writes the files of its founder. `is_restored` says whether engines have run on its data.
 pub(crate) fn write_new(config: &Config, is_restored: bool) -> io::Result<()> {
-    let random = FoundingId::new(random_u64() | 1).expect("the number is odd");
+    let random = FoundingId::new(random_u64() | 1).expect("the number is odd").tagged(is_restored);
     let founding = if config.members.len() == 1 { random } else { random.provisional() };
     let level = Some(ClusterLevel::Last as u64);
     let file = HistoryFile {

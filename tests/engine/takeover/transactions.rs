@@ -117,6 +117,36 @@ fn stamp_of_another_history_or_a_future_epoch_is_refused() {
 }
 
 #[test]
+fn restored_cluster_refuses_a_stamp_without_its_history() {
+    let mut engine = streams::Engine::start("read-backed-up");
+    engine.register();
+    let streams::Engine { streams: [first, second], cluster, .. } = &mut engine;
+    assert!(is_committed(first.submit(0, 5)));
+    assert!(is_committed(second.submit(0, 7)));
+    let mut restored = with_streams("read-restored", small(1, 3));
+    let backup = restored.directory().join("backup");
+    let arguments = format!("backup {} --config {}", backup.display(), cluster.config_path(NODE).display());
+    crate::series::plimsoll(0, &arguments);
+    engine.stop();
+
+    plimsoll::node::Node::restore(&backup, restored.config(NODE), false).unwrap();
+    start_with_sockets(&mut restored);
+    let mut reader = open(&restored);
+    let found = reader.history(PATIENCE).unwrap();
+    let wanted = streams::at(0, 5);
+    reader.seek(wanted);
+    assert_eq!(reader.next_transaction(Duration::ZERO), Err(TransactionReadError::HistoryNeeded { wanted, found }));
+    reader.resume(found, wanted);
+    for _ in 0..2 {
+        assert_eq!(reader.next_transaction(PATIENCE).unwrap().unwrap().stamp, wanted);
+        // The reader has reached this stamp itself.
+        reader.seek(wanted);
+    }
+    let [_, said] = read(&restored, &["--transactions", "--from-stamp", "0/5"], 2);
+    assert!(said.contains(&format!("--history {found:014x}")), "{said}");
+}
+
+#[test]
 fn cluster_without_an_engine_has_no_transactions_and_no_warning() {
     let mut cluster = one_node("read-no-engine");
     cluster.start_all().unwrap();
