@@ -29,7 +29,7 @@ pub(super) struct ClusterAccess {
     opened_at: Instant,
     /// Whether the program keeps its state in a file, and so may do without the commands that the log drops.
     has_file: bool,
-    client: Client,
+    pub(super) client: Client,
     pub(super) reader: Reader,
 }
 

@@ -4,13 +4,14 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
-use super::StateMachine;
 use super::access::{CopyError, CopyResult, ShardAccess as _};
 use super::cluster_access::{ClusterAccess, complete};
+use super::copy::origin::IMPORT_ADVICE;
 use super::copy::{MachineCopy, MachineState};
+use super::{StateMachine, saved};
 use crate::client::{ClientError, ClientOptions, SubmitError, SubmitOutcome};
 use crate::os::durable_file;
-use crate::types::{ClusterId, Index, ShardId};
+use crate::types::{ClusterId, FoundingId, Index, ShardId};
 
 /// Copy of a [`StateMachine`] that applies the committed commands of a shard. It starts no thread: each call applies
 /// what it needs. All calls end after about [`ClientOptions::deadline`].
@@ -18,6 +19,8 @@ use crate::types::{ClusterId, Index, ShardId};
 pub struct Replicated<M> {
     copy: MachineCopy<M, ClusterAccess>,
     file: Option<PathBuf>,
+    /// The founding that the file has named.
+    file_founding: Option<FoundingId>,
     cluster: ClusterId,
     shard: ShardId,
 }
@@ -40,7 +43,8 @@ pub enum MachineError {
         "no answer before the deadline; the command may be applied or not, also later: repeat it only if that does no harm"
     )]
     Unknown,
-    /// The log has dropped commands that this copy lacks.
+    /// The log has dropped commands that this copy lacks: it begins with `first`, after `applied`. Or
+    /// [`Replicated::apply_next`] has missed the commands from `first` to `applied`.
     #[error("{}", describe_missing(*.applied, *.first))]
     Missing { applied: Index, first: Index },
     /// A state cannot be saved or restored. `path` is its file, or names the shard that stores it.
@@ -54,20 +58,64 @@ impl<M: StateMachine> Replicated<M> {
     /// is later.
     ///
     /// # Errors
-    /// If no node answers, the shard does not exist, or the file is damaged or belongs to another shard.
+    /// If no node answers, the shard does not exist, or the file is damaged or belongs to another shard or founding. A
+    /// file of an earlier release names no founding: later calls fail unless the shard confirms it.
     pub fn open(
         options: ClientOptions,
         shard: ShardId,
         machine: M,
         file: Option<&Path>,
     ) -> Result<Replicated<M>, MachineError> {
-        let cluster = options.cluster;
-        let mut saved = None;
-        if let Some(path) = file.filter(|path| path.exists()) {
-            saved = Some(load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
+        let deadline = options.deadline;
+        let mut opened = Replicated::connect(options, shard, machine, file)?;
+        let Some(named) = opened.file_founding else {
+            opened.copy.doubt_file();
+            return Ok(opened);
+        };
+        let own = opened.copy.access.client.await_founding(deadline)?;
+        if named == own {
+            return Ok(opened);
         }
+        let why = format!(
+            "it names founding {named}, but the cluster has founding {own}; it is from an earlier cluster of this \
+             name, so begin without it. If this cluster was restored from that cluster, and the file is the state's \
+             only copy, {IMPORT_ADVICE}"
+        );
+        Err(MachineError::File { path: opened.file.unwrap_or_default(), why })
+    }
+
+    /// Like [`Replicated::open`], for a file that names no founding or another one. Call it only if a person has
+    /// confirmed that the file holds this shard's commands. Later calls still fail if the shard contradicts the file.
+    /// After [`Replicated::read`], [`Replicated::save`] writes a file that `open` accepts.
+    ///
+    /// # Errors
+    /// Like [`Replicated::open`]. Also if the file does not exist.
+    pub fn import(
+        options: ClientOptions,
+        shard: ShardId,
+        machine: M,
+        file: &Path,
+    ) -> Result<Replicated<M>, MachineError> {
+        std::fs::metadata(file)
+            .map_err(|error| MachineError::File { path: file.to_owned(), why: error.to_string() })?;
+        Replicated::connect(options, shard, machine, Some(file))
+    }
+
+    /// Connects, and begins with the state in `file` if that exists. Does not compare the file's founding.
+    fn connect(
+        options: ClientOptions,
+        shard: ShardId,
+        machine: M,
+        file: Option<&Path>,
+    ) -> Result<Replicated<M>, MachineError> {
+        let cluster = options.cluster;
+        let mut loaded = None;
+        if let Some(path) = file.filter(|path| path.exists()) {
+            loaded = Some(load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
+        }
+        let (saved, founding) = loaded.unzip();
         let copy = MachineCopy::new(ClusterAccess::connect(options, shard, file.is_some())?, shard, machine, saved);
-        Ok(Replicated { copy, file: file.map(Path::to_owned), cluster, shard })
+        Ok(Replicated { copy, file: file.map(Path::to_owned), file_founding: founding.flatten(), cluster, shard })
     }
 
     /// Lets this copy continue past the entries that a restore from a damaged disk has lost. Its state then lacks their
@@ -110,18 +158,19 @@ impl<M: StateMachine> Replicated<M> {
     /// # Errors
     /// If no leader confirms what is committed, or no node has all of it.
     pub fn read(&mut self) -> Result<&M, MachineError> {
-        let result = complete(self.copy.catch_up());
+        let result = complete(self.copy.read());
         self.explain(result)?;
         Ok(self.machine())
     }
 
     /// Applies the next command of any process. Returns its index and answer, or `None` if none is committed within
-    /// `wait`. A new copy begins with the shard's stored state. Reading, executing and storing also apply commands, and
-    /// drop their answers: use another copy for those calls.
+    /// `wait`. A new copy begins with the shard's stored state, or with the state that [`Replicated::read`] has
+    /// returned. Reading, executing and storing also apply commands, and drop their answers: use another copy for those
+    /// calls.
     ///
     /// # Errors
-    /// [`MachineError::Missing`] if the log has dropped the next command. [`Replicated::read`] then skips to a stored
-    /// state.
+    /// [`MachineError::Missing`] if the log has dropped the next command, or another call has applied commands to this
+    /// copy. To go on, call [`Replicated::read`], which skips to a stored state if necessary.
     pub fn apply_next(&mut self, wait: Duration) -> Result<Option<(Index, M::Answer)>, MachineError> {
         let result = complete(self.copy.apply_next(wait));
         self.explain(result)
@@ -152,7 +201,8 @@ impl<M: StateMachine> Replicated<M> {
         let applied = access.reader.last_read().map_or(state.applied, |last| last.max(state.applied));
         // Several processes may share the file.
         let suffix = format!(".{:08x}.new", access.session() >> 32);
-        durable_file::replace_through(path, &suffix, &state.encode(self.cluster, self.shard, applied))
+        let founding = if self.copy.is_checked() { access.client.own_founding() } else { self.file_founding };
+        durable_file::replace_through(path, &suffix, &state.encode_with(self.cluster, founding, self.shard, applied))
             .map_err(|error| MachineError::File { path: path.to_owned(), why: error.to_string() })
     }
 
@@ -236,9 +286,16 @@ impl<M: StateMachine> Replicated<M> {
     }
 }
 
-fn load<M: StateMachine>(path: &Path, cluster: ClusterId, shard: ShardId) -> Result<MachineState<M>, String> {
+/// Returns a file's state, and the founding that it names.
+fn load<M: StateMachine>(
+    path: &Path,
+    cluster: ClusterId,
+    shard: ShardId,
+) -> Result<(MachineState<M>, Option<FoundingId>), String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    MachineState::decode(cluster, shard, &bytes)?.ok_or_else(|| "it holds the state of another machine".to_owned())
+    let saved = saved::decode(cluster, shard, &bytes)?;
+    let founding = saved.founding;
+    Ok((MachineState::restore(saved).ok_or("it holds the state of another machine")?, founding))
 }
 
 fn advise_store(shard: ShardId) -> String {
@@ -255,6 +312,12 @@ fn describe_rejection(outcome: SubmitOutcome) -> String {
 }
 
 fn describe_missing(applied: Index, first: Index) -> String {
+    if first <= applied {
+        return format!(
+            "the watcher has missed the commands in entries {first} to {applied}, because another call has applied \
+             them; go on with the state that `read` returns, and give the watcher a copy of its own"
+        );
+    }
     let advice = "begin with a state that was saved or stored later";
     if applied == Index::ZERO {
         let cause = format!(

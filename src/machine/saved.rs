@@ -1,4 +1,4 @@
-//! File with the state of a machine.
+//! The state of a machine, in a file or in its shard.
 //! ```text
 //!  0  crc       u32   CRC32C of all bytes from 4 on
 //!  4  magic     u32   "PLMS"
@@ -9,11 +9,15 @@
 //! 32  each session: id, serial and index of its last command, u64 each
 //!     the machine's own bytes
 //! ```
+//!
+//! Version 2, which only files have, names the cluster's founding in a further row before the sessions. That row
+//! repeats the first session, with the founding in place of the serial. Release 0.1.3 keeps the last row of each
+//! session, so it reads both versions. A state without sessions has version 1.
 
 use bytemuck::{Pod, Zeroable};
 
 use super::sessions::Sessions;
-use crate::types::{ClusterId, Index, ShardId, crc32c};
+use crate::types::{ClusterId, FoundingId, Index, ShardId, crc32c};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"PLMS");
 
@@ -43,24 +47,26 @@ pub(super) fn peek(beginning: &[u8]) -> Option<(u32, Index)> {
 /// Decoded file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SavedState<'a> {
+    pub(super) founding: Option<FoundingId>,
     pub(super) applied: Index,
     pub(super) sessions: Sessions,
     pub(super) machine: &'a [u8],
 }
 
 pub(super) fn encode(cluster: ClusterId, shard: ShardId, state: &SavedState<'_>) -> Vec<u8> {
+    let first = state.sessions.rows().next();
+    let named = state.founding.zip(first).map(|(founding, [session, _, index])| [session, founding.get(), index]);
+    let rows: Vec<[u64; 3]> = named.into_iter().chain(state.sessions.rows()).collect();
     let mut header = Header {
         crc: 0,
         magic: MAGIC,
         cluster: cluster.0,
         applied: state.applied.0,
         shard: shard.0,
-        sessions: state.sessions.len() as u32,
+        sessions: rows.len() as u32,
     };
     let mut bytes = bytemuck::bytes_of(&header).to_vec();
-    for row in state.sessions.rows() {
-        bytes.extend_from_slice(bytemuck::bytes_of(&row));
-    }
+    bytes.extend_from_slice(bytemuck::cast_slice(&rows));
     bytes.extend_from_slice(state.machine);
     header.crc = crc32c(&bytes[4..]);
     bytes[..4].copy_from_slice(&header.crc.to_le_bytes());
@@ -88,5 +94,9 @@ pub(super) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result
         rows.push(bytemuck::pod_read_unaligned::<[u64; 3]>(row));
         rest = after;
     }
-    Ok(SavedState { applied: Index(header.applied), sessions: Sessions::from_rows(&rows), machine: rest })
+    let (founding, rows) = match &rows[..] {
+        [[session, founding, _], [next, ..], ..] if session == next => (FoundingId::new(*founding), &rows[1..]),
+        rows => (None, rows),
+    };
+    Ok(SavedState { founding, applied: Index(header.applied), sessions: Sessions::from_rows(rows), machine: rest })
 }

@@ -44,6 +44,7 @@ const EXAMPLES: &[&str] = &[
     "kv list do",
     "kv watch door",
     "kv store",
+    "kv import --state keys.state",
     "demo --engine",
     "demo --kills 3",
     "doctor --config /etc/plimsoll/node.toml",

@@ -75,6 +75,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         store: StoreArgs,
     },
+    /// Accept the file of --state although it does not name this cluster's founding, and write it anew
+    ///
+    /// Use it for a file of release 0.1.3, or after a restore, if the file is the only copy of the keys.
+    #[command(mut_arg("state", |state| state.required(true).help("File with the keys")))]
+    Import {
+        #[command(flatten)]
+        store: StoreArgs,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -115,12 +123,17 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     | Command::Delete { store, .. }
     | Command::List { store, .. }
     | Command::Watch { store, .. }
-    | Command::Store { store }) = command;
+    | Command::Store { store }
+    | Command::Import { store }) = command;
     let (options, file) = (store.target.options()?, store.state.as_deref());
     let shard = ShardId(store.shard);
     let accepts_gaps = store.accept_gaps;
-    let mut store =
-        Replicated::open(options.clone(), shard, KeyValueStore::default(), file).map_err(CommandError::new)?;
+    let imported = file.filter(|_| matches!(command, Command::Import { .. }));
+    let opened = match imported {
+        Some(file) => Replicated::import(options.clone(), shard, KeyValueStore::default(), file),
+        None => Replicated::open(options.clone(), shard, KeyValueStore::default(), file),
+    };
+    let mut store = opened.map_err(CommandError::new)?;
     if accepts_gaps {
         store.accept_gaps();
     }
@@ -135,7 +148,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         ));
     }
     let is_write = matches!(command, Command::Put { .. } | Command::Delete { .. });
-    if let Some(path) = file.filter(|path| !path.exists() && store.passed_gaps().is_empty()) {
+    if let Some(path) = imported.or(file.filter(|path| !path.exists() && store.passed_gaps().is_empty())) {
         store.save(path).map_err(CommandError::new)?;
     }
     let stored_before = if is_write { prepare_write(&mut store)? } else { Ok(()) };
@@ -146,6 +159,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         Command::List { prefix, json, .. } => Ok(list(store.machine(), prefix.as_deref().unwrap_or_default(), *json)),
         Command::Watch { key, count, json, .. } => watch(&mut store, key.as_deref(), *count, *json),
         Command::Store { .. } => store.store().map(|()| CommandResult::Passed).map_err(CommandError::new),
+        Command::Import { .. } => return Ok(CommandResult::Passed),
     };
     if is_write && matches!(result, Ok(CommandResult::Passed)) {
         warn_without_state(&mut store, shard);

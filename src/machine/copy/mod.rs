@@ -5,7 +5,7 @@
 //! `gaps` passes lost entries.
 
 mod gaps;
-mod origin;
+pub(super) mod origin;
 mod release;
 mod search;
 mod store;
@@ -20,7 +20,7 @@ use super::history::{HEADER_BYTES, History};
 use super::saved::{self, SavedState};
 use super::sessions::Sessions;
 use crate::client::submit::SubmitOutcome;
-use crate::types::{ClusterId, Index, ShardId};
+use crate::types::{ClusterId, FoundingId, Index, ShardId};
 
 /// A copy that has applied nothing for this long catches up before it submits a command.
 const STALE_AFTER: Duration = Duration::from_secs(1);
@@ -50,16 +50,31 @@ impl<M: StateMachine> MachineState<M> {
         is_new.then(|| self.machine.apply(entry.index, entry.payload))
     }
 
-    /// Decodes a saved state. `Ok(None)` if it is sound, but the machine cannot restore it.
-    pub(crate) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result<Option<MachineState<M>>, String> {
-        let SavedState { applied, sessions, machine } = saved::decode(cluster, shard, bytes)?;
-        Ok(M::restore(machine).map(|machine| MachineState { machine, applied, sessions }))
+    /// Decodes a stored state. `Ok(None)` if it is sound, but the machine cannot restore it.
+    fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result<Option<MachineState<M>>, String> {
+        saved::decode(cluster, shard, bytes).map(MachineState::restore)
+    }
+
+    /// Returns `None` if the machine cannot restore the state.
+    pub(super) fn restore(SavedState { applied, sessions, machine, .. }: SavedState<'_>) -> Option<MachineState<M>> {
+        M::restore(machine).map(|machine| MachineState { machine, applied, sessions })
+    }
+
+    /// Encodes the state for its shard, as of `applied`.
+    fn encode(&self, cluster: ClusterId, shard: ShardId, applied: Index) -> Vec<u8> {
+        self.encode_with(cluster, None, shard, applied)
     }
 
     /// Encodes the state as of `applied`. No command may lie between that entry and the last applied entry.
-    pub(crate) fn encode(&self, cluster: ClusterId, shard: ShardId, applied: Index) -> Vec<u8> {
-        let machine = self.machine.save();
-        saved::encode(cluster, shard, &SavedState { applied, sessions: self.sessions.clone(), machine: &machine })
+    pub(super) fn encode_with(
+        &self,
+        cluster: ClusterId,
+        founding: Option<FoundingId>,
+        shard: ShardId,
+        applied: Index,
+    ) -> Vec<u8> {
+        let machine = &self.machine.save();
+        saved::encode(cluster, shard, &SavedState { founding, applied, sessions: self.sessions.clone(), machine })
     }
 }
 
@@ -93,6 +108,8 @@ pub(crate) struct MachineCopy<M, A> {
     has_read: bool,
     /// Whether the caller applies commands itself, to get their answers.
     is_watched: bool,
+    /// The first entry whose command may have been applied or skipped without a report to a watcher.
+    unreported: Option<Index>,
     /// The last time at which this copy had applied everything that it knew to be committed.
     current_at: Option<Duration>,
     /// The last part of any state, and the time at which this copy first waited for the next part.
@@ -128,6 +145,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             has_begun: false,
             has_read: false,
             is_watched: false,
+            unreported: None,
             current_at: None,
             awaited_part: (Index::ZERO, Duration::ZERO),
             is_short_of_room: false,
@@ -206,20 +224,37 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         self.apply_through(through).await
     }
 
-    /// Applies the next command of any process, if one is committed within `wait`.
+    /// Catches up for a caller that looks at the state. A watcher begins with that state, unless it has begun before.
+    #[cfg(feature = "client")]
+    pub(crate) async fn read(&mut self) -> CopyResult<(), A> {
+        self.catch_up().await?;
+        self.unreported.take_if(|_| !self.is_watched);
+        Ok(())
+    }
+
+    /// Applies the next command of any process, if one is committed within `wait`. Fails once if other calls have
+    /// applied commands, with [`CopyError::Dropped`] and the first entry that the watcher has missed.
     pub(crate) async fn apply_next(&mut self, wait: Duration) -> CopyResult<Option<(Index, M::Answer)>, A> {
-        self.is_watched = true;
         self.backlog_bytes = 0;
-        let applied = if self.state.applied == Index::ZERO && !self.has_read {
+        let applied = self.apply_watched(wait).await;
+        self.unreported = None;
+        // A watcher that has missed commands may begin again with a read.
+        self.is_watched = !matches!(applied, Err(CopyError::Dropped { .. }));
+        Ok(applied?.map(|applied| (applied.index, applied.answer)))
+    }
+
+    async fn apply_watched(&mut self, wait: Duration) -> CopyResult<Option<Applied<M::Answer>>, A> {
+        if self.state.applied == Index::ZERO && !self.has_read {
             self.begin().await?;
             let first = self.apply_or_skip(wait).await?;
             self.has_read = true;
-            Ok(first)
-        } else {
-            self.check_file().await?;
-            self.apply_record(wait).await
-        };
-        Ok(applied?.map(|applied| (applied.index, applied.answer)))
+            return Ok(first);
+        }
+        self.check_file().await?;
+        match self.unreported {
+            Some(first) => Err(CopyError::Dropped { first }),
+            None => self.apply_record(wait).await,
+        }
     }
 
     /// Returns the last record of another program that this copy has read, unless it is released.
@@ -284,6 +319,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 self.first_input = Some(entry.index);
             }
             if let Some(answer) = self.state.apply(&entry) {
+                self.unreported.get_or_insert(entry.index);
                 return Ok(Some(Applied { index: entry.index, session: entry.session, serial: entry.serial, answer }));
             }
         }

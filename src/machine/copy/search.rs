@@ -115,6 +115,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         }
         self.access.seek(state.applied.next());
         self.first_input = Some(state.applied);
+        self.unreported.get_or_insert(self.state.applied.next().min(state.applied));
         self.state = state;
         self.history = history;
         self.origin = StateOrigin::Shard;

@@ -126,3 +126,24 @@ fn watcher_of_an_empty_store_learns_that_it_misses_commands() {
         assert!(matches!(error, MachineError::Missing { applied: Index::ZERO, .. }), "{error}");
     }
 }
+
+#[test]
+fn watcher_learns_of_commands_that_other_calls_have_applied() {
+    let mut copy = open_copy(log_with_command(), |_, _| {});
+    let is_missing =
+        |result, index| matches!(result, Err(MachineError::Missing { first, .. }) if first == Index(index));
+    copy.execute(&put(b"shut")).unwrap();
+    assert!(is_missing(copy.apply_next(Duration::ZERO), 1));
+
+    // The watcher begins again with a read.
+    copy.submit(&put(b"locked")).unwrap();
+    copy.read().unwrap();
+    let next = copy.submit(&put(b"open")).unwrap();
+    assert_eq!(copy.apply_next(Duration::MAX).unwrap().unwrap().0, next);
+    copy.read().unwrap();
+    assert!(copy.apply_next(Duration::ZERO).unwrap().is_none(), "that read has applied nothing");
+
+    let missed = copy.submit(&put(b"shut")).unwrap();
+    copy.read().unwrap();
+    assert!(is_missing(copy.apply_next(Duration::ZERO), missed.0));
+}

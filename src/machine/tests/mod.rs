@@ -11,7 +11,7 @@ use super::saved::{SavedState, decode, encode};
 use super::sessions::Sessions;
 use super::{Change, KeyValueStore, KeyWrite, StateMachine};
 use crate::types::random::Random;
-use crate::types::{ClusterId, Index, ShardId};
+use crate::types::{ClusterId, FoundingId, Index, ShardId};
 
 const CLUSTER: ClusterId = ClusterId(7);
 const SHARD: ShardId = ShardId(3);
@@ -87,8 +87,11 @@ fn number_of_sessions_is_bounded() {
 fn saved_state_is_read_back_and_damage_is_noticed() {
     let mut sessions = Sessions::default();
     assert!(sessions.admit(9, 4, Index(70)) && sessions.admit(5, 1, Index(71)));
-    let state = SavedState { applied: Index(72), sessions, machine: b"the machine's own bytes" };
+    let state = SavedState { founding: None, applied: Index(72), sessions, machine: b"the machine's own bytes" };
+    assert_eq!(decode(CLUSTER, SHARD, &encode(CLUSTER, SHARD, &state)).unwrap(), state);
+    let state = SavedState { founding: FoundingId::new(0x1234_5678_9abc_def0), ..state };
     let bytes = encode(CLUSTER, SHARD, &state);
+    assert_eq!(bytes, include_bytes!("../../../tests/formats/state-2"));
     assert_eq!(decode(CLUSTER, SHARD, &bytes).unwrap(), state);
     assert!(decode(CLUSTER, ShardId(4), &bytes).unwrap_err().contains("belongs to shard 3"));
     assert!(decode(ClusterId(8), SHARD, &bytes).unwrap_err().contains("not to shard 3 of"));

@@ -80,7 +80,8 @@ impl ScriptedLog {
         let name = KeyValueStore::kind_name();
         let header = RecordHeader { session: STATE_SESSION, flags: FLAG_MORE, ..RecordHeader::default() };
         let marker = self.append(header, &parts::marker(name));
-        let state = SavedState { applied: marker, sessions: Sessions::default(), machine: &self.store.save() };
+        let state =
+            SavedState { founding: None, applied: marker, sessions: Sessions::default(), machine: &self.store.save() };
         let state = encode(ClusterId(0), SHARD, &state);
         self.append(header, &parts::part(name, marker, &state, 0..state.len()));
         marker

@@ -1,7 +1,7 @@
 //! Stores that could fill their log for good, or be lost.
 
 use plimsoll::client::{Client, Submit, SubmitOutcome};
-use plimsoll::local::ClusterOptions;
+use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
 use plimsoll::types::{Index, ShardId};
 
@@ -53,21 +53,60 @@ fn full_stores_accept_deletions_and_then_writes() {
     run(&cluster, 0, &format!("kv put door {}", "x".repeat(100_000)));
 }
 
+/// Copies the state `file` of a cluster to a later cluster, as if both had the same name.
+fn copy_under_later_name(earlier: &Cluster, later: &Cluster) {
+    let mut bytes = std::fs::read(earlier.directory().join("file")).unwrap();
+    bytes[8..16].copy_from_slice(&options(later).cluster.0.to_le_bytes());
+    write_state_file(later, bytes);
+}
+
+/// Writes the state `file`, with a new checksum.
+fn write_state_file(cluster: &Cluster, mut bytes: Vec<u8>) {
+    let crc = plimsoll::types::crc32c(&bytes[4..]);
+    bytes[..4].copy_from_slice(&crc.to_le_bytes());
+    std::fs::write(cluster.directory().join("file"), bytes).unwrap();
+}
+
+#[test]
+fn file_that_the_log_cannot_confirm_needs_its_founding_or_an_import() {
+    let [earlier, cluster] = ["room-founded", "room-refounded"].map(|name| {
+        let cluster = start(name, &short_log(1));
+        let mut store = open(&cluster);
+        store.execute(&put(b"owner", name.as_bytes())).unwrap();
+        store.save(&cluster.directory().join("file")).unwrap();
+        store.release().unwrap();
+        wrap_around(&cluster);
+        assert_eq!(run(&cluster, 0, "kv get owner --state file").0.trim_end(), name);
+        cluster
+    });
+    // Release 0.1.3 writes no row for the founding.
+    let file = cluster.directory().join("file");
+    let mut unnamed = std::fs::read(&file).unwrap();
+    unnamed.drain(32..56);
+    unnamed[28] -= 1;
+
+    copy_under_later_name(&earlier, &cluster);
+    assert!(run(&cluster, 2, "kv get owner --state file").1.contains("it names founding"));
+
+    write_state_file(&cluster, unnamed);
+    let mut store = Replicated::open(options(&cluster), SHARD, KeyValueStore::default(), Some(&file)).unwrap();
+    assert!(store.read().is_err() && store.release().is_err());
+    store.save(&file).unwrap();
+    assert!(run(&cluster, 2, "kv get owner --state file").1.contains("plimsoll kv import"));
+    run(&cluster, 0, "kv import --state file");
+    assert_eq!(run(&cluster, 0, "kv get owner --state file").0, "room-refounded\n");
+}
+
 /// Regression: a file of an earlier cluster with the same name replaced the store for everybody.
 #[test]
 fn file_of_another_history_is_refused() {
     let earlier = start("room-earlier", &short_log(1));
     let cluster = start("room-later", &short_log(1));
     run(&earlier, 0, "kv put old stale --state file");
-    // The file gets the later cluster's name.
-    let mut bytes = std::fs::read(earlier.directory().join("file")).unwrap();
-    bytes[8..16].copy_from_slice(&options(&cluster).cluster.0.to_le_bytes());
-    let crc = plimsoll::types::crc32c(&bytes[4..]);
-    bytes[..4].copy_from_slice(&crc.to_le_bytes());
-    std::fs::write(cluster.directory().join("file"), bytes).unwrap();
+    copy_under_later_name(&earlier, &cluster);
     for round in 0..3 {
         run(&cluster, 0, &format!("kv put new{round} kept"));
-        for arguments in ["kv put big value --state file", "kv store --state file", "kv get old --state file"] {
+        for arguments in ["kv put big value --state file", "kv store --state file", "kv import --state file"] {
             let (_, error) = run(&cluster, 2, arguments);
             assert!(error.contains("from an earlier cluster of this name"), "{error}");
         }
@@ -152,12 +191,10 @@ fn file_that_shares_only_its_last_command_is_refused() {
     run(&cluster, 0, "kv get a --state file");
     let (saved, later) = (std::fs::read(&file).unwrap(), write(7));
     // The last entry that the file covers, and its oldest session.
-    for (at, value, evidence) in [(16, later.0, "it lacks the command"), (32, 4, "the shard has another command")] {
+    for (at, value, evidence) in [(16, later.0, "it lacks the command"), (56, 4, "the shard has another command")] {
         let mut bytes = saved.clone();
         bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
-        let crc = plimsoll::types::crc32c(&bytes[4..]);
-        bytes[..4].copy_from_slice(&crc.to_le_bytes());
-        std::fs::write(&file, bytes).unwrap();
+        write_state_file(&cluster, bytes);
         let (_, error) = run(&cluster, 2, "kv get a --state file");
         assert!(error.contains(evidence), "{error}");
     }
