@@ -107,18 +107,18 @@ fn entry_that_is_damaged_everywhere_is_named_and_hides_no_other() {
 }
 
 #[test]
-fn append_resumes_after_a_damaged_record_unless_it_is_the_last() {
+fn append_may_skip_a_damaged_record_unless_it_is_the_last() {
     let mut cluster = started("resume-damage", &ClusterOptions { segment_mib: 8, capacity_mib: 32, ..stable() });
     // The damage lies in the first part of a long record.
     let input = cluster.directory().join("input").display().to_string();
     std::fs::write(&input, format!("first needle{}\nsecond needle\n", "x".repeat(1_500_000))).unwrap();
     let arguments = ["append", "--resume", "--timeout", "60", "--input", &input];
-    let resume = |cluster: &Cluster| run(cluster, NodeId(1), &arguments, "");
-    assert!(resume(&cluster).status.success());
+    let resume = |cluster: &Cluster, more: &[&str]| run(cluster, NodeId(1), &[&arguments, more].concat(), "");
+    assert!(resume(&cluster, &[]).status.success());
     for node in cluster.ids() {
         wait_for("every node has the records", || read(&cluster, node, Index(1)).0.len() == 2);
     }
-    for (record, code, message) in [(RECORDS[0], 0, "was not compared"), (RECORDS[1], 2, "cannot be compared")] {
+    for (record, code, message) in [(RECORDS[0], 0, "cannot read them"), (RECORDS[1], 2, "cannot be compared")] {
         for node in cluster.ids() {
             stop_cleanly(&mut cluster, node);
         }
@@ -127,8 +127,9 @@ fn append_resumes_after_a_damaged_record_unless_it_is_the_last() {
         }
         cluster.start_all().unwrap();
         wait_for(message, || {
-            let output = resume(&cluster);
-            output.status.code() == Some(code) && String::from_utf8_lossy(&output.stderr).contains(message)
+            let output = resume(&cluster, &[]);
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(message)
         });
+        wait_for("the result with consent", || resume(&cluster, &["--skip-dropped"]).status.code() == Some(code));
     }
 }

@@ -81,13 +81,34 @@ fn append_resumes_only_the_input_of_the_earlier_run() {
     assert!(append("plain\n", &["--shard", "2"]).contains("writer"));
 
     let said = append("aaaabb", &["--shard", "2", "--resume", "--record-bytes", "4"]);
-    assert!(said.starts_with("0: ") && said.contains("the pipe ends after 2 bytes of record 2"), "{said}");
+    assert!(said.starts_with("1: records in shard 2: 1,") && said.contains("inside record 2, after 2 bytes"), "{said}");
+    let said = append("aaaabbbbc", &["--shard", "2", "--resume", "--record-bytes", "4", "--commit-unfinished"]);
+    assert!(said.starts_with("0: records in shard 2: 3,"), "{said}");
 
     // A refused input opens no writer.
     assert!(append("hal", &["--shard", "1", "--resume"]).starts_with("1: "));
     assert!(append("", &["--shard", "1", "--resume", "--input", "/"]).starts_with("2: "));
     assert!(append("plain\n", &["--shard", "1"]).starts_with("0: "));
     assert!(append("a\n", &["--shard", "1", "--resume"]).contains("would lock its clients out"));
+}
+
+#[test]
+fn append_cleans_text_and_resumes_after_uncleaned_records() {
+    let (_cluster, config) = cluster("text", &ClusterOptions { shards: 2, ..small(1) });
+    let append = |input: &[u8], more: &[&str]| {
+        run_with_input(input, &[&["append", "--config", &config, "--timeout", "60"], more].concat()).status.success()
+    };
+    assert!(append("\u{feff}one\r\ntwo\rthree".as_bytes(), &[]) && append(b"\xff\xfe4\0\r\0\n\0", &[]));
+    assert_eq!(run_expecting(0, &["read", "--config", &config]), "one\ntwo\nthree\n4\n");
+
+    // Release 0.1.3 has split all text as --lines does.
+    let mut input = "\u{feff}a\r\n\r\nb\rc\nd\n".to_owned();
+    assert!(append(input.as_bytes(), &["--shard", "1", "--resume", "--lines"]));
+    for more in ["e\r\n\r\n", "f\r\n"] {
+        input += more;
+        assert!(append(input.as_bytes(), &["--shard", "1", "--resume"]));
+    }
+    assert_eq!(run_expecting(0, &["read", "--config", &config, "--shard", "1"]), "\u{feff}a\r\n\r\nb\rc\nd\ne\nf\n");
 }
 
 #[test]

@@ -206,9 +206,9 @@ fn init_puts_the_socket_of_engines_where_the_units_have_a_directory() {
 }
 
 #[test]
-fn append_refuses_utf16_and_names_a_missing_cluster() {
+fn append_refuses_unmarked_utf16_and_names_a_missing_cluster() {
     let (cluster, config) = crate::cluster("utf16", &small(1));
-    let output = crate::run_with_input(b"\xff\xfea\0\n\0", &["append", "--config", &config]);
+    let output = crate::run_with_input(b"a\0\n\0", &["append", "--config", &config]);
     assert!(output.status.code() == Some(1) && output_texts(&output).1.contains("UTF-16"), "{output:?}");
     assert_eq!(run_expecting(0, &["read", "--config", &config]), "");
     let address = cluster.client_options().members[0].1.to_string();

@@ -349,13 +349,19 @@ fn example_counter_releases_no_plain_record() {
 }
 
 #[test]
-fn resume_warns_of_records_that_it_cannot_compare() {
+fn resume_skips_records_that_it_cannot_compare_only_with_consent() {
     let cluster = start("charter-resume", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
     std::fs::write(cluster.directory().join("lines"), "one\ntwo\n").unwrap();
     for _ in 0..2 {
         assert_eq!(run(&cluster, 0, "append --resume --input lines").1, "");
     }
     wrap_around(&cluster);
-    let (_, warning) = run(&cluster, 0, "append --resume --input lines");
-    assert_eq!(warning.matches("records 1 to 2 of the input are skipped").count(), 1, "{warning}");
+    std::fs::write(cluster.directory().join("lines"), "one\ntwo\nthree\n").unwrap();
+    // The log has no record at first, and then only the last one.
+    for _ in 0..2 {
+        let (_, error) = run(&cluster, 2, "append --resume --input lines");
+        assert!(error.contains("records 1 to 2 of the input cannot be compared"), "{error}");
+        let (printed, _) = run(&cluster, 0, "append --resume --input lines --skip-dropped");
+        assert!(printed.starts_with("records in shard 0: 3,"), "{printed}");
+    }
 }

@@ -18,7 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 use crate::common::{ClusterArgs, print_error};
-use crate::input::{InputStatus, RecordInput};
+use crate::input::{InputStatus, RecordInput, Splitting};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 
 #[derive(Args, Debug)]
@@ -28,10 +28,11 @@ pub(crate) struct Arguments {
     /// Shard to append to
     #[arg(long, default_value_t = 0)]
     shard: u32,
-    /// File with the records; "-" is standard input
+    /// File with the records; "-" is standard input. By default it is text: each line is a record, without its line end
+    /// and byte order mark. Empty lines are skipped
     #[arg(long, value_name = "FILE", default_value = "-")]
     input: PathBuf,
-    /// One record per line, without its line feed; empty lines are skipped [default]
+    /// Split only at line feeds, and keep all other bytes
     #[arg(long, conflicts_with = "record_bytes")]
     lines: bool,
     /// Length of each record in bytes, up to 64 MiB; the last one may be shorter
@@ -47,9 +48,22 @@ pub(crate) struct Arguments {
     /// The shard then takes records only from such runs and from writers
     #[arg(long, conflicts_with_all = ["acks", "epoch"])]
     resume: bool,
-    /// With --resume, also commit the last line of a pipe if it has no line feed
-    #[arg(long, requires = "resume", conflicts_with = "record_bytes")]
+    /// With --resume, also commit the last record of a pipe if it lacks its line end or its full length
+    #[arg(long, requires = "resume")]
     commit_unfinished: bool,
+    /// With --resume, also skip the records that the log has dropped, although they cannot be compared with the input
+    #[arg(long, requires = "resume")]
+    skip_dropped: bool,
+}
+
+impl Arguments {
+    fn splitting(&self) -> Splitting {
+        match self.record_bytes {
+            Some(bytes) => Splitting::Length(bytes as usize),
+            None if self.lines => Splitting::Lines,
+            None => Splitting::Text,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -94,12 +108,11 @@ struct AppendCounts {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
-    let mut input = RecordInput::open(&arguments.input, arguments.record_bytes)?;
+    let mut input = RecordInput::open(&arguments.input, arguments.splitting())?;
     if arguments.resume {
         return resume::run(arguments, input, interrupt);
     }
-    let mut options = arguments.target.options()?;
-    options.strict_order = true;
+    let options = arguments.target.options()?;
     let mut client = Client::connect(options.clone())?;
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
@@ -138,24 +151,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     Ok(counts.report(arguments.acks, number, started.elapsed(), &client, interrupt.is_set()))
 }
 
-/// Checks a line of the input. Records are bytes, so nothing is converted. `--lines` takes any encoding.
+/// Checks a line of the input.
 fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), String> {
     if line.len() > RECORD_BYTES_MAX {
         return Err(format!("the line has over {} MiB; split the input with --record-bytes", RECORD_BYTES_MAX >> 20));
     }
-    if number > 1 || arguments.lines || arguments.record_bytes.is_some() {
-        return Ok(());
-    }
-    if matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+    let is_wide =
+        matches!(line, [1..=0x7f, 0] | [1..=0x7f, 0, _, 0, ..] | [0, 1..=0x7f, 0, ..] | [0, 0, 0xfe, 0xff, ..]);
+    if number == 1 && is_wide && arguments.splitting() == Splitting::Text {
         return Err(
-            "the input is UTF-16, and would be cut inside characters; convert it with `iconv -f UTF-16 -t UTF-8`, \
-                    or give --lines to append its bytes"
+            "the input is UTF-32, or UTF-16 without a byte order mark; save it with the encoding UTF-8, or give \
+                    --lines to append its bytes"
                 .to_owned(),
-        );
-    }
-    if line.starts_with("\u{feff}".as_bytes()) || line.ends_with(b"\r") {
-        print_error(
-            "warning: the input's byte order mark or carriage returns become part of the records; `dos2unix` removes them",
         );
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::charter::name_owner;
 use indicatif::ProgressBar;
-use plimsoll::client::{Client, Reader, SubmitError, Writer, WriterError};
+use plimsoll::client::{Client, ClientError, Reader, SubmitError, Writer, WriterError};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::types::{Index, Purpose, ShardId};
 
@@ -26,6 +26,8 @@ struct NumberedInput<'a> {
     /// The last record that was read, and its number.
     record: Vec<u8>,
     number: u64,
+    /// The last record that was compared with the shard, or that --skip-dropped has passed.
+    compared: u64,
 }
 
 pub(super) fn run(
@@ -35,7 +37,7 @@ pub(super) fn run(
 ) -> Result<CommandResult, CommandError> {
     let (options, shard) = (arguments.target.options()?, ShardId(arguments.shard));
     let bar = progress(input.len_bytes());
-    let mut input = NumberedInput { arguments, input, interrupt, bar, record: Vec::new(), number: 0 };
+    let mut input = NumberedInput { arguments, input, interrupt, bar, record: Vec::new(), number: 0, compared: 0 };
     let deadline = options.deadline;
     let mut client = Client::connect(options.clone())?;
     let mut reader = client.reader(shard, Index(1))?;
@@ -93,14 +95,6 @@ fn copy(input: &mut NumberedInput<'_>, writer: &mut Writer) -> Result<Result<(),
         if let Err(error) = input.check_finished() {
             return Ok(Err(error));
         }
-        if input.arguments.record_bytes.is_some() && input.input.is_record_unfinished() {
-            print_error(&format!(
-                "warning: the pipe ends after {} bytes of record {}, which is appended as the last record. If the \
-                 pipe's producer has failed, --resume cannot continue; append the whole input to an unused shard",
-                input.record.len(),
-                input.number
-            ));
-        }
         while let Err(error) = writer.submit(input.number, &input.record) {
             if error != WriterError::Submit(SubmitError::Full) {
                 return Err(error);
@@ -114,8 +108,8 @@ fn copy(input: &mut NumberedInput<'_>, writer: &mut Writer) -> Result<Result<(),
 }
 
 impl NumberedInput<'_> {
-    /// Reads up to the record with the number `last`, and compares each record that the log still has. `last` is `None`
-    /// if the shard has never had a writer.
+    /// Reads up to the record with the number `last`, and compares each record with the shard's. `last` is `None` if
+    /// the shard has never had a writer.
     fn compare(&mut self, reader: &mut Reader, last: Option<u64>) -> Result<(), CommandError> {
         let shard = self.arguments.shard;
         let count = last.unwrap_or(0);
@@ -147,14 +141,7 @@ impl NumberedInput<'_> {
                 )));
             }
             let Some(number) = number else { continue };
-            self.skip_through(number, count.max(number))?;
-            if self.record != payload {
-                let is_cut = self.input.is_line_unfinished() && payload.starts_with(&self.record);
-                return Err(if is_cut { self.short_input(number - 1, count.max(number)) } else { self.other_input() });
-            }
-            if let Some(error) = doubt.take() {
-                print_error(&format!("warning: a record before record {number} was not compared: {error}"));
-            }
+            self.compare_record(number, payload, count.max(number), doubt.take())?;
             if number >= count {
                 break;
             }
@@ -167,16 +154,44 @@ impl NumberedInput<'_> {
         if self.interrupt.is_set() {
             return Err(CommandError("interrupted before the first new record".to_owned()));
         }
-        let first = self.number + 1;
-        self.skip_through(count, count)?;
-        if first <= count {
-            print_error(&format!(
-                "warning: records {first} to {count} of the input are skipped without a comparison, because shard \
-                 {shard} has dropped its records with these numbers. If this is not the input of the earlier run, they \
-                 are NOT in the log; append this input to an unused shard"
-            ));
+        self.pass_dropped(count, None)?;
+        self.skip_through(count, count)
+    }
+
+    /// Reads up to the record with this number, and compares it. The shard has `count` records. `damage` is the error
+    /// at an entry since the last compared record.
+    fn compare_record(
+        &mut self,
+        number: u64,
+        payload: &[u8],
+        count: u64,
+        damage: Option<ClientError>,
+    ) -> Result<(), CommandError> {
+        self.pass_dropped(number - 1, damage)?;
+        self.input.splitting = self.arguments.splitting().of_earlier(payload);
+        self.skip_through(number, count)?;
+        self.input.splitting = self.arguments.splitting();
+        if self.record != payload {
+            let is_cut = self.input.is_record_unfinished() && payload.starts_with(&self.record);
+            return Err(if is_cut { self.short_input(number - 1, count) } else { self.other_input() });
         }
+        self.compared = number;
         Ok(())
+    }
+
+    /// Fails if a record up to the number `last` was not compared, unless the user accepts that.
+    fn pass_dropped(&mut self, last: u64, damage: Option<ClientError>) -> Result<(), CommandError> {
+        if last <= self.compared || self.arguments.skip_dropped {
+            self.compared = self.compared.max(last);
+            return Ok(());
+        }
+        let cause = damage.map_or_else(|| "has dropped them".to_owned(), |error| format!("cannot read them ({error})"));
+        Err(CommandError(format!(
+            "records {} to {last} of the input cannot be compared, because shard {} {cause}. If this is the input of \
+             the earlier run, add --skip-dropped; otherwise choose an unused shard with --shard",
+            self.compared + 1,
+            self.arguments.shard
+        )))
     }
 
     /// Reads up to the record with this number. The shard has `count` records.
@@ -205,14 +220,14 @@ impl NumberedInput<'_> {
         ))
     }
 
-    /// Fails if the present record may be half a line. A later run could not complete it.
+    /// Fails if the present record may be a fragment. A later run could not complete it.
     fn check_finished(&self) -> Result<(), CommandError> {
-        if self.arguments.commit_unfinished || self.record.is_empty() || !self.input.is_line_unfinished() {
+        if self.arguments.commit_unfinished || !self.input.is_record_unfinished() {
             return Ok(());
         }
         Err(CommandError(format!(
-            "the pipe ends inside record {}, after {} bytes without a line feed. If its producer has failed, the same \
-             command continues. If the record is complete, add --commit-unfinished",
+            "the pipe ends inside record {}, after {} bytes. If its producer has failed, the same command \
+             continues. If the record is complete, add --commit-unfinished",
             self.number,
             self.record.len()
         )))
