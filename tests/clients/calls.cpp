@@ -23,8 +23,10 @@ template <typename Call> void expect_error(plimsoll_status status, const char *t
 
 plimsoll::Client client_as(const std::string &address, const std::string &folder, const std::string &holder) {
     const std::string ca = folder + "/ca.pem";
-    const std::string certificate = folder + "/" + holder + ".pem";
-    const std::string key = folder + "/" + holder + ".key";
+    // Each holder has a folder beside the client's folder.
+    const std::string stem = folder + "/../" + holder + "/" + holder;
+    const std::string certificate = stem + ".pem";
+    const std::string key = stem + ".key";
     const plimsoll_tls_files tls{ca.c_str(), certificate.c_str(), key.c_str()};
     return {"local", address, &tls, 60'000};
 }
