@@ -17,6 +17,8 @@ use core::time::Duration;
 
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::access::Access;
+#[doc(hidden)]
+pub use self::access::ClientKind;
 pub use self::change::{ChangeStatus, MemberChange, Refusal};
 pub(crate) use self::charter::{Charter, StatedFiles};
 pub use self::charter::{KeepRule, Purpose};

@@ -120,7 +120,8 @@ impl Client {
         let ConnectionSlot { member, lane, .. } = self.slots[at];
         // Lane 0 of a node with another number of lanes must still greet, because that number may be right.
         let lanes = if lane != LaneId(0) { self.lanes } else { self.options.lanes };
-        let hello = Hello::for_client(self.options.cluster, lane, lanes);
+        let mut hello = Hello::for_client(self.options.cluster, lane, lanes);
+        hello.extensions.kind = self.view.kind;
         // A hello may reach another node, as through a load balancer. That node must keep its own connection to this
         // client, so each member gets another name. Names are odd, because 0 is no name.
         let hello = Hello { store: StoreId(self.session.wrapping_add(2 * member as u64)), ..hello };

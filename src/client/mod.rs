@@ -118,7 +118,7 @@ use crate::address::Resolver;
 use crate::os::fork::{self, ForkGeneration};
 use crate::os::random::random_u64;
 pub use crate::raft::Role;
-use crate::types::{FoundingId, NodeId, ShardId, Time};
+use crate::types::{ClientKind, FoundingId, NodeId, ShardId, Time};
 pub use crate::wire::client::{BusyReason, RecordStage, ShardMembers, ShardStatus};
 pub use crate::wire::hello::Versions;
 use crate::wire::hello::Welcome;
@@ -163,7 +163,13 @@ pub struct Client {
 impl Client {
     /// Connects to one node, which reports the topology. Fails if none answers within [`ClientOptions::deadline`].
     pub fn connect(options: ClientOptions) -> Result<Client, ClientError> {
-        let mut client = Client::join(SharedView::new(options.discover()?)?, None)?;
+        Client::connect_as(options, ClientKind::Plain)
+    }
+
+    /// Like [`Client::connect`], for records of this kind.
+    #[doc(hidden)]
+    pub fn connect_as(options: ClientOptions, kind: ClientKind) -> Result<Client, ClientError> {
+        let mut client = Client::join(SharedView::of_kind(options.discover()?, kind)?, None)?;
         // The few configured members may fail before the caller's next poll.
         if client.configured < 3 {
             client.await_addresses(Instant::now() + client.options.connect_timeout.min(client.options.deadline));

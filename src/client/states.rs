@@ -9,7 +9,7 @@ use super::{Client, ClientError, CommittedRecord, SubmitOutcome};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::{STATE_SESSION, payload_crc};
 use crate::raft::Role;
-use crate::types::{Acks, Charter, Epoch, Index, NodeId, ShardId, Term, Timestamp};
+use crate::types::{Acks, Charter, ClusterLevel, Epoch, Index, NodeId, ShardId, Term, Timestamp};
 use crate::wire::client::{BusyReason, Outcome, Request, ShardStatus, SubmitRequest, Symptom};
 
 /// The entries that a node keeps of a shard.
@@ -25,8 +25,10 @@ pub(crate) struct Retention {
     pub(crate) expects_checkpoints: bool,
     /// The last released index.
     pub(crate) released: Index,
-    #[cfg_attr(not(feature = "node"), allow(dead_code))]
+    /// The charter as the nodes store it.
     pub(crate) charter: Charter,
+    /// Whether a machine has the shard for itself alone, or plain records have it.
+    pub(crate) has_sole_owner: bool,
 }
 
 impl CommittedRecord<'_> {
@@ -43,8 +45,9 @@ impl CommittedRecord<'_> {
 }
 
 impl Client {
-    /// Returns whether a [release](Client::release) up to `through` would give up the state that a state machine has
-    /// stored in the shard, or commands after it. Fails if no leader answers within `timeout`.
+    /// Returns whether a [release](Client::release) up to `through` reaches the state that a state machine has
+    /// stored in the shard, or commands after it. The leader refuses such a release.
+    /// Fails if no leader answers within `timeout`.
     pub fn releases_state(&mut self, shard: ShardId, through: Index, timeout: Duration) -> Result<bool, ClientError> {
         let retention = self.leader_retention(shard, timeout)?;
         Ok(retention.holds_state && through > retention.released)
@@ -61,13 +64,16 @@ impl Client {
     /// Returns the entries that a node keeps.
     pub(crate) fn retention(&mut self, node: NodeId, shard: ShardId, until: Instant) -> Result<Retention, ClientError> {
         let report = self.health(node, shard, until.saturating_duration_since(Instant::now()))?;
+        let charter = report.whole_charter().unwrap_or_default();
+        let has_risen = ClusterLevel::from_number(report.level) == ClusterLevel::Own;
         Ok(Retention {
             accepts_states: report.has(Symptom::AcceptsStates),
             holds_state: report.has(Symptom::HoldsState),
             drops_oldest: report.has(Symptom::DropsOldest),
             expects_checkpoints: report.has(Symptom::ExpectsCheckpoints),
             released: Index(report.released),
-            charter: Charter::decode(report.charter).unwrap_or_default(),
+            charter: if has_risen { charter } else { charter.without_sole_owner() },
+            has_sole_owner: report.has(Symptom::HasSoleOwner),
         })
     }
 

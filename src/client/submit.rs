@@ -75,8 +75,8 @@ pub enum SubmitOutcome {
     /// Rejected: the stamp's epoch accepts no records. `open` accepts them, or will once the end of the previous epoch
     /// is settled.
     EpochClosed { open: Epoch },
-    /// Rejected: the client's certificate has no role that allows the submit, or the shard is reserved for Kafka or has
-    /// a writer.
+    /// Rejected: the client's certificate has no role that allows the submit, or the shard has another kind of
+    /// owner. [`Client::charter`](super::Client::charter) names that owner.
     Forbidden,
     /// Not in the log: an earlier submit of the shard failed
     /// ([`ClientOptions::strict_order`](super::ClientOptions::strict_order)), or the client was inherited over
@@ -193,12 +193,10 @@ impl fmt::Display for SubmitOutcome {
                 write!(
                     f,
                     "rejected: this client may not do that. With TLS, its role in `security.roles` decides: records need \
-                     \"writer\", members need \"operator\". The last `kafka.shards` shards take records only from Kafka clients. \
-                     A shard that a writer has opened takes records only from writers, such as `plimsoll append --resume`. \
-                     The streams of a takeover take stamped records only from its engines, and a cluster with \
-                     `engine.bundles` has no raw streams. Beside a takeover, a checkpoint would drop plain records; keep \
-                     such data in a state machine or a Kafka topic, in a shard of its own. `plimsoll charter` shows the owner \
-                     of each shard"
+                     \"writer\", members need \"operator\". Or the shard has another kind of owner: plain records, \
+                     writers, a state machine, an engine and Kafka each need shards of their own. A cluster with \
+                     `engine.bundles` has no raw streams. `plimsoll charter` shows the owner of each shard, and the \
+                     open shards"
                 )
             }
             SubmitOutcome::Withdrawn => {

@@ -8,12 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::addresses::MemberAddresses;
 use super::{ClientError, ClientOptions};
 use crate::address::Address;
-use crate::types::{FoundingId, NodeId, ShardId};
+use crate::types::{ClientKind, FoundingId, NodeId, ShardId};
 
 #[derive(Debug)]
 pub(crate) struct SharedView {
     /// The caller's options. Their members and their founding are only the first facts.
     pub(crate) options: ClientOptions,
+    /// The kind that each handle states for its records.
+    pub(super) kind: ClientKind,
     /// The number of reports of members. A handle compares it without the lock.
     version: AtomicU64,
     /// A forked child must not take this lock, because another thread of its parent may have held it.
@@ -32,12 +34,21 @@ pub(super) struct ClusterFacts {
 
 impl SharedView {
     pub(super) fn new(options: ClientOptions) -> Result<Arc<SharedView>, ClientError> {
+        SharedView::of_kind(options, ClientKind::Plain)
+    }
+
+    pub(super) fn of_kind(options: ClientOptions, kind: ClientKind) -> Result<Arc<SharedView>, ClientError> {
         if options.members.is_empty() {
             return Err(ClientError::AllFailed("no members are given".to_owned()));
         }
         let members = options.members.iter().map(|(node, at)| (*node, MemberAddresses::configured(at.clone())));
         let facts = ClusterFacts { members: members.collect(), founding: options.founding, leaders: BTreeMap::new() };
-        Ok(Arc::new(SharedView { options: options.normalized(), version: AtomicU64::new(0), facts: facts.into() }))
+        Ok(Arc::new(SharedView {
+            options: options.normalized(),
+            kind,
+            version: AtomicU64::new(0),
+            facts: facts.into(),
+        }))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ClusterFacts> {

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 use self::pool::{Chunk, Slice};
-use crate::types::{Access, FlushProof, NodeId, NodeSet, SharedBytes, Time, WriteSequence};
+use crate::types::{Access, ClientKind, FlushProof, NodeId, NodeSet, SharedBytes, Time, WriteSequence};
 
 /// Clock that never goes back.
 pub trait Clock {
@@ -272,6 +272,8 @@ pub enum ClientEvent<'a> {
     Opened(ClientId),
     /// This client may make only some requests. Follows [`ClientEvent::Opened`].
     Restricted(ClientId, Access),
+    /// This client has stated the kind of its records. Follows [`ClientEvent::Opened`].
+    Marked(ClientId, ClientKind),
     /// A whole frame, checked like [`PeerEvent::Frame`].
     Frame {
         /// Sender of the frame.

@@ -53,6 +53,10 @@ impl Requests {
                     cx.clients.restrict(client, access);
                     (0, Admission::Done, 0)
                 }
+                ClientEvent::Marked(client, kind) => {
+                    cx.clients.mark(client, kind);
+                    (0, Admission::Done, 0)
+                }
                 ClientEvent::Closed(client) => {
                     remove_client(shards, cx, client);
                     (0, Admission::Done, 0)

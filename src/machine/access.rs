@@ -50,8 +50,6 @@ pub(crate) struct KeptEntries {
     pub(crate) holds_state: bool,
     /// Whether the charter names a machine as the shard's owner.
     pub(crate) is_claimed: bool,
-    /// Whether the log drops its oldest entries, or leaves the shard to the checkpoints of any engine.
-    pub(crate) may_drop: bool,
     /// The last released index.
     pub(crate) released: Index,
     /// The last entry of an owner that has left the shard.
@@ -90,9 +88,10 @@ pub(crate) trait ShardAccess {
     async fn kept_by_any(&mut self) -> CopyResult<KeptEntries, Self>;
     async fn kept_by_leader(&mut self) -> CopyResult<KeptEntries, Self>;
 
-    /// Takes the shard for the machine, unless it has a `foreign` record of another program. Fails if the log would
-    /// drop commands that no state covers.
-    async fn claim(&mut self, foreign: Option<Index>) -> CopyResult<(), Self>;
+    /// Takes the shard for the machine, unless it has a `foreign` record of another program. Fails if the shard has
+    /// another owner, if a machine that `is_new` there would join another program, or if the log would drop commands
+    /// that no state covers.
+    async fn claim(&mut self, foreign: Option<Index>, is_new: bool) -> CopyResult<(), Self>;
     /// Commits a command, perhaps more than once. With `shrinks` it may use the room that a full log keeps for that.
     async fn commit(&mut self, serial: u64, command: &[u8], shrinks: bool) -> CopyResult<Index, Self>;
     /// Commits a part of a state, of which `remaining_bytes` are not stored yet. Returns `None` if the leader has

@@ -11,7 +11,7 @@ use crate::client::{
     CharterChange, Client, ClientError, ClientOptions, Completion, Reader, Retention, Submit, SubmitOutcome, after,
 };
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
-use crate::types::{Index, Purpose, ShardId};
+use crate::types::{ClientKind, Index, Purpose, ShardId};
 
 /// Number of times that a command is submitted within a deadline if no node answers.
 const ATTEMPTS: u32 = 4;
@@ -59,7 +59,7 @@ impl ClusterAccess {
     ) -> Result<ClusterAccess, ClientError> {
         let deadline = options.deadline;
         // Commands go one at a time. In a strict order, a rejected command would also reject the state that makes room.
-        let client = Client::connect(ClientOptions { strict_order: false, ..options })?;
+        let client = Client::connect_as(ClientOptions { strict_order: false, ..options }, ClientKind::Machine)?;
         let reader = client.reader(shard, Index(1))?.with_state_parts();
         Ok(ClusterAccess { shard, deadline, opened_at: Instant::now(), has_file, client, reader })
     }
@@ -74,7 +74,6 @@ impl ClusterAccess {
             accepts_states: retention.accepts_states,
             holds_state: retention.holds_state,
             is_claimed: retention.charter.purpose == Purpose::Machine,
-            may_drop: retention.drops_oldest || self.is_left_to_engine(&retention),
             released: retention.released,
             given_up: retention.charter.given_up,
         }
@@ -88,7 +87,7 @@ impl ClusterAccess {
         Ok(kept.expects_checkpoints || self.client.leader_retention(ShardId(0), self.deadline)?.expects_checkpoints)
     }
 
-    /// Asks the leader to take the shard away from an engine's checkpoints.
+    /// Asks the leader to keep the shard for the machine alone.
     fn request_claim(&mut self) -> CopyResult<(), ClusterAccess> {
         match self.client.change_charter(self.shard, CharterChange::Claim, self.deadline) {
             Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, .. }) if self.shard == ShardId(0) => {
@@ -212,20 +211,20 @@ impl ShardAccess for ClusterAccess {
         Ok(self.kept_entries(retention))
     }
 
-    async fn claim(&mut self, foreign: Option<Index>) -> CopyResult<(), Self> {
-        let has_engine = self.client.has_streams();
-        if !has_engine && foreign.is_none() {
-            return Ok(());
-        }
-        let charter = if has_engine { self.client.charter(self.shard, self.deadline)? } else { None };
-        if charter.is_some_and(|charter| charter.purpose == Purpose::Takeover) {
-            return refuse_command(Purpose::Takeover.describe_owner(self.shard));
-        }
+    async fn claim(&mut self, foreign: Option<Index>, is_new: bool) -> CopyResult<(), Self> {
+        let charter = self.client.charter(self.shard, self.deadline)?;
         let mut kept = self.client.leader_retention(self.shard, self.deadline)?;
         let foreign = foreign.filter(|foreign| *foreign > kept.released);
+        match charter.map_or(Purpose::Open, |charter| charter.purpose) {
+            Purpose::Open | Purpose::Machine if is_new && foreign.is_some() => {
+                return refuse_command(self.client.describe_refusal(self.shard, Purpose::Open));
+            }
+            Purpose::Open | Purpose::Machine => {}
+            owner => return refuse_command(self.client.describe_refusal(self.shard, owner)),
+        }
         // A machine whose command is refused anyway must not keep an engine from the shard.
         let is_futile = kept.drops_oldest && !kept.accepts_states && !self.has_file;
-        if charter.is_some() && foreign.is_none() && !is_futile {
+        if charter.is_some() && foreign.is_none() && !is_futile && !kept.has_sole_owner {
             self.request_claim()?;
             kept = self.client.leader_retention(self.shard, self.deadline)?;
         }

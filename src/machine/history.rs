@@ -53,6 +53,8 @@ pub(super) struct History {
     pub(super) from: Index,
     pub(super) last_record: Index,
     pub(super) last_part: Index,
+    /// Whether any entry is a command or a part of a state of this machine.
+    pub(super) has_input: bool,
     /// The last record of another program.
     pub(super) last_foreign: Index,
     /// The last part that this machine cannot read, and the reason.
@@ -79,7 +81,9 @@ impl History {
         if !entry.is_state_part {
             self.last_record = index;
             self.record_bytes += HEADER_BYTES + entry.payload.len() as u64;
-            if !M::is_command(entry.payload) {
+            if M::is_command(entry.payload) {
+                self.has_input = true;
+            } else {
                 self.last_foreign = index;
             }
             return;
@@ -97,6 +101,7 @@ impl History {
     }
 
     fn note_part(&mut self, index: Index, part: &Part<'_>) {
+        self.has_input = true;
         let Some(marker) = part.marker() else {
             let state = StateProgress { marker: index, record_bytes: self.record_bytes, ..StateProgress::default() };
             self.begun.insert(index, state);

@@ -142,7 +142,7 @@ impl<M: StateMachine> Replicated<M> {
     }
 
     /// Commits a command without applying anything, for a caller that needs no answer. Returns an index up to which
-    /// every copy has applied it, once. If the log may drop unreleased entries, the first call searches them for
+    /// every copy has applied it, once. The first call searches the shard for
     /// [records of other programs](Replicated::foreign_record).
     ///
     /// # Errors
@@ -245,8 +245,7 @@ impl<M: StateMachine> Replicated<M> {
         self.explain(result)
     }
 
-    /// Returns whether the shard accepts a state. An engine's shards do not. Beside an engine, no shard does while a
-    /// node of release 0.1.3 holds the way back.
+    /// Returns whether the shard accepts a state. The shards of other owners do not, nor does shard 0 beside an engine.
     pub fn can_store(&mut self) -> Result<bool, MachineError> {
         let result = complete(self.copy.access.kept_by_leader());
         Ok(self.explain(result)?.accepts_states)

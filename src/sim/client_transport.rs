@@ -3,7 +3,7 @@
 use super::environment::{ClientInput, Environment, NodeInput, NodeState, SharedEnvironment, SimEvent};
 use super::plan::US;
 use crate::io::{ClientEvent, ClientId, ClientTransport, Flow};
-use crate::types::{Access, Time};
+use crate::types::{Access, ClientKind, Time};
 use crate::wire::client::Request;
 use crate::wire::frame::{FrameBuilder, FrameKind};
 
@@ -21,6 +21,12 @@ impl SimClientTransport {
     fn is_gateway(&self, client: ClientId) -> bool {
         let env = self.env.borrow();
         env.gateway_client.is_some_and(|gateway| env.nodes[self.node].connections.contains(&(client, gateway)))
+    }
+
+    fn kind_of(&self, client: ClientId) -> ClientKind {
+        let env = self.env.borrow();
+        let found = env.marked_clients.iter().find(|(it, _)| env.nodes[self.node].connections.contains(&(client, *it)));
+        found.map_or(ClientKind::Unmarked, |(_, kind)| *kind)
     }
 }
 
@@ -45,7 +51,10 @@ impl ClientTransport for SimClientTransport {
                     sink(ClientEvent::Opened(*client));
                     sink(ClientEvent::Restricted(*client, Access::Gateway))
                 }
-                NodeInput::Opened(client) => sink(ClientEvent::Opened(*client)),
+                NodeInput::Opened(client) => {
+                    sink(ClientEvent::Opened(*client));
+                    sink(ClientEvent::Marked(*client, self.kind_of(*client)))
+                }
                 NodeInput::Frame(from, bytes) => sink(ClientEvent::Frame { from: *from, bytes }),
                 NodeInput::Closed(client) => sink(ClientEvent::Closed(*client)),
                 NodeInput::Lifeline(id, event) => sink(ClientEvent::Lifeline(*id, *event)),

@@ -21,7 +21,7 @@ use crate::link::datagram::DatagramSession;
 use crate::log::DoubtfulStarts;
 use crate::log::record::RecordHeader;
 use crate::types::random::{Random, mix};
-use crate::types::{EntryId, Incarnation, NodeSet, ShardId, StoreId, StoreTags};
+use crate::types::{ClientKind, EntryId, Incarnation, NodeSet, ShardId, StoreId, StoreTags};
 
 /// Shared by everything that a lane is given.
 pub(super) type SharedEnvironment = Rc<RefCell<Environment>>;
@@ -176,6 +176,8 @@ pub(super) struct Environment {
     pub(super) attached_clients: core::ops::Range<usize>,
     /// The client that may change the reserved shard.
     pub(super) gateway_client: Option<usize>,
+    /// The clients that state their kind.
+    pub(super) marked_clients: Vec<(usize, ClientKind)>,
     pub(super) lifelines: Vec<SimLifelines>,
     /// Whether the network has no more random faults. Cut links stay cut.
     pub(super) calm: bool,
@@ -207,6 +209,7 @@ impl Environment {
             next_connection: 1,
             attached_clients: 0..0,
             gateway_client: None,
+            marked_clients: Vec::new(),
             lifelines: Vec::new(),
             calm: false,
             pending_isolation: None,

@@ -1,4 +1,4 @@
-//! The requests that a client may make.
+//! The requests that a client may make, and the kind of its records.
 
 use alloc::sync::Arc;
 
@@ -18,6 +18,18 @@ pub enum Access {
     Write(Option<Arc<[ShardId]>>),
     /// Nothing else.
     Read,
+}
+
+/// The kind of a client's records, as its greeting states it. A shard accepts only the kind of its owner.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ClientKind {
+    /// The client states no kind, like the clients of release 0.1.3. Its records may be plain records or commands.
+    #[default]
+    Unmarked,
+    /// Any client but a state machine.
+    Plain,
+    /// A state machine.
+    Machine,
 }
 
 impl Access {

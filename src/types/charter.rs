@@ -11,7 +11,7 @@ use super::{Index, ShardId, Term};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Purpose {
-    /// Plain records of any client, or no records yet.
+    /// No records yet, or only records of clients that do not state their kind.
     #[default]
     Open,
     /// The numbered records of writers.
@@ -26,6 +26,8 @@ pub enum Purpose {
     Partition,
     /// The catalog of the Kafka gateway.
     Catalog,
+    /// Plain records, such as those of `plimsoll append`.
+    Plain,
 }
 
 /// The records of a shard that a log may drop.
@@ -59,6 +61,8 @@ pub(crate) struct Charter {
     pub(crate) has_saved: bool,
     /// Whether a command has set `keeps`. Only another command then lets records go.
     pub(crate) is_pinned: bool,
+    /// Whether a machine has claimed the shard after it has found no record of another program there.
+    pub(crate) is_sole: bool,
     /// The last entry of an owner that has left the shard.
     pub(crate) given_up: Index,
 }
@@ -73,7 +77,7 @@ pub(crate) struct StatedFiles {
 }
 
 impl Purpose {
-    pub(crate) const ALL: [Purpose; 7] = [
+    pub(crate) const ALL: [Purpose; 8] = [
         Purpose::Open,
         Purpose::Writer,
         Purpose::Machine,
@@ -81,24 +85,25 @@ impl Purpose {
         Purpose::Takeover,
         Purpose::Partition,
         Purpose::Catalog,
+        Purpose::Plain,
     ];
 
     /// Returns the name in JSON.
     pub fn name(self) -> &'static str {
-        ["open", "writer", "machine", "stream", "takeover", "partition", "catalog"][self as usize]
+        ["open", "writer", "machine", "stream", "takeover", "partition", "catalog", "plain"][self as usize]
     }
 
-    /// Returns the text of a refusal: who owns the shard, and how to get a free shard.
+    /// Returns the text of a refusal: who owns the shard, and how to free it.
     pub fn describe_owner(self, shard: ShardId) -> impl fmt::Display {
         fmt::from_fn(move |f| {
-            write!(f, "shard {shard} is for {self}. Choose a shard that `plimsoll charter` shows as open")?;
-            match self {
-                Purpose::Machine | Purpose::Partition | Purpose::Catalog => {
-                    write!(f, ". If nobody needs its records, `plimsoll charter --shard {shard} --give-up` frees it")
-                }
-                Purpose::Takeover => write!(f, ". If the engine's `streams` cover all shards, use another cluster"),
-                _ => Ok(()),
+            if self == Purpose::Open {
+                return write!(f, "shard {shard} has records of another program");
             }
+            write!(f, "shard {shard} is for {self}")?;
+            if self.releases_by_itself() {
+                write!(f, ". If nobody needs its records, `plimsoll charter --shard {shard} --give-up` frees it")?;
+            }
+            Ok(())
         })
     }
 
@@ -113,7 +118,7 @@ impl Purpose {
 
     /// Returns whether the owner releases its records, and an engine has no use for them.
     pub(crate) fn releases_by_itself(self) -> bool {
-        self == Purpose::Machine || self.is_kafka()
+        matches!(self, Purpose::Plain | Purpose::Machine) || self.is_kafka()
     }
 }
 
@@ -127,6 +132,7 @@ impl fmt::Display for Purpose {
             Purpose::Takeover => "the takeover of an engine",
             Purpose::Partition => "a Kafka topic",
             Purpose::Catalog => "Kafka's catalog",
+            Purpose::Plain => "plain records, such as those of `plimsoll append`",
         })
     }
 }
@@ -171,12 +177,27 @@ impl Charter {
         self.is_declared() || self.is_lost()
     }
 
+    /// Returns the charter without the facts that release 0.1.3 cannot decode.
+    pub(crate) fn without_sole_owner(self) -> Charter {
+        let purpose = if self.purpose == Purpose::Plain { Purpose::Open } else { self.purpose };
+        Charter { purpose, is_sole: false, ..self }
+    }
+
+    /// Reverses [`Charter::without_sole_owner`].
+    pub(crate) fn with_sole_owner(self) -> Charter {
+        match self.purpose {
+            Purpose::Open => Charter { purpose: Purpose::Plain, ..self },
+            Purpose::Machine => Charter { is_sole: true, ..self },
+            _ => self,
+        }
+    }
+
     /// Returns the shard's rule. [`KeepRule::Checkpointed`] also lets released records go.
     pub(crate) fn rule(&self) -> KeepRule {
         match self.purpose {
             Purpose::Partition | Purpose::Catalog => KeepRule::Released,
             _ if !self.keeps && !self.is_disputed => KeepRule::Oldest,
-            Purpose::Machine => KeepRule::Released,
+            Purpose::Plain | Purpose::Machine => KeepRule::Released,
             // The shard may belong to a machine or to Kafka, whose records no checkpoint holds.
             Purpose::Open if self.is_lost() => KeepRule::Released,
             _ => KeepRule::Checkpointed,
@@ -211,13 +232,14 @@ impl Charter {
     /// Returns the term, the given-up index, and a word with the revision (from bit 32), the purpose (from bit 8) and
     /// the flags.
     pub(crate) fn encode(&self) -> [u64; 3] {
-        let flags = [self.is_pinned, self.has_saved, self.files_keep, self.is_disputed, self.keeps];
+        let flags = [self.is_sole, self.is_pinned, self.has_saved, self.files_keep, self.is_disputed, self.keeps];
         let flags = flags.into_iter().fold(0, |word, flag| word << 1 | u64::from(flag));
         [self.term.0, self.given_up.0, u64::from(self.revision) << 32 | (self.purpose as u64) << 8 | flags]
     }
 
     pub(crate) fn decode(words @ [term, given_up, word]: [u64; 3]) -> Option<Charter> {
-        let [keeps, is_disputed, files_keep, has_saved, is_pinned] = [0, 1, 2, 3, 4].map(|bit| word >> bit & 1 == 1);
+        let [keeps, is_disputed, files_keep, has_saved, is_pinned, is_sole] =
+            core::array::from_fn(|bit| word >> bit & 1 == 1);
         let charter = Charter {
             term: Term(term),
             revision: (word >> 32) as u32,
@@ -227,8 +249,24 @@ impl Charter {
             files_keep,
             has_saved,
             is_pinned,
+            is_sole,
             given_up: Index(given_up),
         };
         (charter.encode() == words).then_some(charter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Journals and backups store these words.
+    #[test]
+    fn stored_words_keep_their_owners() {
+        let owner = |word: u64| Charter::decode([3, 0, 2 << 32 | word]).map(|it| (it.purpose, it.is_sole));
+        assert_eq!(owner(0x205), Some((Purpose::Machine, false)));
+        assert_eq!(owner(0x225), Some((Purpose::Machine, true)));
+        assert_eq!(owner(0x705), Some((Purpose::Plain, false)));
+        assert_eq!(owner(0x805), None);
     }
 }

@@ -20,7 +20,7 @@
 //!          20 rival     u64  another founding that a peer of the sender runs; 0: none
 //!          28 extensions
 //!
-//! extensions of both; 0 means that a field is not stated. Clients state only the versions.
+//! extensions of both; 0 means that a field is not stated. Clients state only the versions and their kind.
 //!          28 opened                u32  number of the data directory when this run opened it
 //!          32 incarnation           u32  the same number
 //!          36 shape                 u32  the number of shards; bit 31: they are streams of an engine;
@@ -30,7 +30,8 @@
 //!          52 wire_min, wire_max    u8   the sender's oldest and newest version of the wire protocol; 0: version 1
 //!          54 format_max            u8   the newest log format that the sender reads; 0: version 1
 //!          55 flags                 u8   bit 0: the sender knows that the cluster exists; bit 1: a lifeline;
-//!                                        bits 2 to 5: 0, except from a node of 0.1.3 with a hold
+//!                                        bits 2 to 5: 0, except from a node of 0.1.3 with a hold;
+//!                                        bits 6 and 7: a client's kind: 1 plain records, 2 a state machine
 //!          56 run                   u64  random number of the sender's process
 //!
 //! reject    0 reason    u64  1 cluster, 2 lanes, 3 lane, 4 unknown node, 5 store, 6 too many clients, 7 wrong node,
@@ -53,7 +54,7 @@ use super::founding::Origin;
 use super::frame::{self, FrameKind};
 use super::settings::ClusterSettings;
 use crate::limits::{LANES_MAX, LOG_FORMAT_VERSION, SHARDS_MAX};
-use crate::types::{ClusterId, ClusterLevel, FoundingId, Incarnation, LaneId, NodeId, StoreId};
+use crate::types::{ClientKind, ClusterId, ClusterLevel, FoundingId, Incarnation, LaneId, NodeId, StoreId};
 
 /// Length of every greeting's frame.
 pub const GREETING_BYTES: usize = crate::limits::FRAME_HEADER_BYTES + frame::ROW_BYTES;
@@ -102,6 +103,8 @@ pub struct Extensions {
     pub origin: Origin,
     /// Whether a peer's connection to the port for clients is a lifeline. Otherwise it fetches a checkpoint.
     pub is_lifeline: bool,
+    /// The kind of a client's records.
+    pub kind: ClientKind,
 }
 
 impl Extensions {
@@ -113,6 +116,7 @@ impl Extensions {
         shape: 0,
         origin: Origin::UNKNOWN,
         is_lifeline: false,
+        kind: ClientKind::Unmarked,
     };
 }
 
@@ -359,7 +363,7 @@ impl Extensions {
             wire_min,
             wire_max,
             format_max,
-            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1,
+            flags: u8::from(self.origin.exists) | u8::from(self.is_lifeline) << 1 | (self.kind as u8) << 6,
             run: bytemuck::cast(run),
         }
     }
@@ -376,7 +380,12 @@ impl Extensions {
         let incarnation = Incarnation { number: row.opened, run: bytemuck::cast(row.run) };
         let origin = Origin { founding: decode_founding(row.founding), exists: row.flags & 1 == 1, rival: None };
         let is_lifeline = row.flags & 2 == 2;
-        Ok(Extensions { incarnation, settings: row.settings, versions, shape: row.shape, origin, is_lifeline })
+        let kind = match row.flags >> 6 {
+            1 => ClientKind::Plain,
+            2 => ClientKind::Machine,
+            _ => ClientKind::Unmarked,
+        };
+        Ok(Extensions { incarnation, settings: row.settings, versions, shape: row.shape, origin, is_lifeline, kind })
     }
 }
 

@@ -3,6 +3,7 @@
 mod charters;
 #[path = "../../examples/machines/counter.rs"]
 mod counter;
+mod owners;
 mod readers;
 mod room;
 mod stored;
@@ -13,7 +14,7 @@ use std::process::Command;
 use plimsoll::client::{Client, ClientOptions, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
-use plimsoll::types::{Index, NodeId, ShardId};
+use plimsoll::types::{ClientKind, Index, NodeId, ShardId};
 
 use self::counter::Counter;
 use crate::{PATIENCE, binary, cluster, small, stable, wait_for};
@@ -100,6 +101,11 @@ fn restart(cluster: &mut Cluster) {
 
 fn options(cluster: &Cluster) -> ClientOptions {
     ClientOptions { deadline: PATIENCE, ..cluster.client_options() }
+}
+
+/// Connects like a client of the last release, whose records may be plain records or commands.
+fn unmarked(cluster: &Cluster) -> Client {
+    Client::connect_as(options(cluster), ClientKind::Unmarked).unwrap()
 }
 
 /// Submits a record until it is committed. A full log may need a moment to overwrite released entries.

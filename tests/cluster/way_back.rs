@@ -33,7 +33,7 @@ fn restart(cluster: &mut Cluster, node: NodeId) {
 }
 
 /// Waits until `status` hears all nodes, and shows this level and these nodes with a hold.
-fn await_level(cluster: &Cluster, level: &str, holding: &[u32]) {
+pub(crate) fn await_level(cluster: &Cluster, level: &str, holding: &[u32]) {
     wait_for(format_args!("level {level}, held by {holding:?}"), || {
         let status: Value = serde_json::from_slice(&run(cluster, &["status", "--json"]).stdout).unwrap_or_default();
         let way_back = &status["way_back"];

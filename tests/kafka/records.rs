@@ -156,7 +156,8 @@ fn shard_of_a_writer_cannot_be_reserved() {
 fn gateway_and_other_clients_never_share_a_shard() {
     let mut cluster = start(&shape(1));
     let submit = |cluster: &Cluster, shard| {
-        let (mut client, mut completions) = (Client::connect(cluster.client_options()).unwrap(), Vec::new());
+        let mut client = Client::connect_as(cluster.client_options(), plimsoll::types::ClientKind::Unmarked).unwrap();
+        let mut completions = Vec::new();
         client.submit(Submit::new(ShardId(shard), b"a record")).unwrap();
         client.poll(CROWDED_PATIENCE, &mut completions);
         completions[0].outcome

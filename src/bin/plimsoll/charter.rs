@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
     /// shards whose rule is lost
     #[arg(long, value_name = "RULE", ignore_case = true)]
     reclaim: Option<ReclaimArg>,
-    /// Release all records of a state machine or of a former Kafka shard, and open the shard
+    /// Release all plain records, or all records of a state machine or of a former Kafka shard, and open the shard
     #[arg(long, requires = "shard", conflicts_with = "reclaim")]
     give_up: bool,
     /// Confirm a change that lets the nodes drop records
@@ -157,23 +157,27 @@ pub(crate) fn describe(overview: &Overview, shards: Range<u32>) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Explains why `append` is refused, if the cluster is for an engine and the shard is no raw stream.
+/// Explains why `append` is refused, if the cluster is for an engine and the shard has no other owner.
 pub(crate) fn explain_engine_cluster(client: &mut Client, shard: ShardId) -> Option<String> {
     let has_streams = client.reader(shard, Index(1)).ok()?.has_streams();
-    (has_streams && client.charter(shard, OWNER_TIMEOUT).ok()??.purpose != Purpose::Stream).then(|| {
-        format!("this cluster is for an engine, and shard {shard} is no raw stream; append to another cluster")
+    (has_streams && client.charter(shard, OWNER_TIMEOUT).ok()??.purpose == Purpose::Open).then(|| {
+        format!(
+            "this cluster is for an engine, and shard {shard} is no raw stream. Plain records need an open shard after \
+             shard 0, in a cluster that has ended its upgrade; see `plimsoll charter`"
+        )
     })
 }
 
-/// After a failed request, names the shard's owner, unless the shard is open or has an `expected` purpose.
+/// After a failed request, names the shard's owner and a free shard, unless the shard is open or has an `expected` purpose.
 pub(crate) fn name_owner(options: &ClientOptions, shard: ShardId, expected: &[Purpose]) {
     let mut options = options.clone();
     options.deadline = options.deadline.min(OWNER_TIMEOUT);
     let timeout = options.deadline;
-    if let Ok(Some(charter)) = Client::connect(options).and_then(|mut client| client.charter(shard, timeout))
+    if let Ok(mut client) = Client::connect(options)
+        && let Ok(Some(charter)) = client.charter(shard, timeout)
         && charter.purpose != Purpose::Open
         && !expected.contains(&charter.purpose)
     {
-        print_error(&charter.purpose.describe_owner(shard).to_string());
+        print_error(&client.describe_refusal(shard, charter.purpose));
     }
 }

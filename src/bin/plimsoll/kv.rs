@@ -138,8 +138,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
         store.accept_gaps();
     }
     // Everything that can fail with exit code 2 comes before a write.
-    let name_owner = |_: &CommandError| name_owner(&options, shard, &[Purpose::Machine, Purpose::Takeover]);
-    store.read().map_err(CommandError::new).inspect_err(name_owner)?;
+    store.read().map_err(CommandError::new).inspect_err(|_| name_owner(&options, shard, &[Purpose::Machine]))?;
     for gap in store.passed_gaps() {
         print_error(&format!(
             "warning: entries {} to {} of shard {shard} are lost, so keys may be missing or have other values",
@@ -175,7 +174,7 @@ pub(crate) fn run(command: &Command) -> Result<CommandResult, CommandError> {
     if let Some(Err(error)) = file.map(|path| store.save(path)) {
         print_error(&format!("warning: the file keeps an earlier state: {error}"));
     }
-    result.inspect_err(name_owner)
+    result
 }
 
 /// Stores the state if that is due. The inner error does not prevent the write.
@@ -193,7 +192,7 @@ fn warn_without_state(store: &mut Replicated<KeyValueStore>, shard: ShardId) {
     if matches!(store.can_store(), Ok(false)) {
         print_error(&format!(
             "warning: shard {shard} stores no state, so the log may drop the keys or fill up. With engine.streams, choose \
-             an open shard other than 0, which an engine needs, after the end of any upgrade or hold; see \
+             an open shard other than 0, which an engine needs; see \
              `plimsoll charter`. Until then, keep the keys with `--state FILE`"
         ));
     } else if let Some(foreign) = store.foreign_record() {

@@ -19,8 +19,7 @@ pub(crate) struct Arguments {
     /// Last index that nobody needs any more
     #[arg(long, value_name = "N")]
     through: u64,
-    /// Also give up the state of a state machine in the shard [default: store the state of `plimsoll kv` again first,
-    /// and refuse for another machine]
+    /// Do not search an open shard for the writes of `plimsoll kv`. The state of a state machine's shard stays anyway
     #[arg(long)]
     force: bool,
 }
@@ -28,14 +27,20 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let (mut client, options) = arguments.target.connect()?;
     let (shard, through) = (ShardId(arguments.shard), Index(arguments.through));
-    if arguments.force || !release_store(&mut client, &options, shard, through)? {
+    let is_released = match client.charter(shard, options.deadline)?.map_or(Purpose::Open, |it| it.purpose) {
+        Purpose::Machine => release_store(&mut client, &options, shard, through).map(|_| true)?,
+        // The commands of a store of release 0.1.3 look like plain records.
+        Purpose::Open if !arguments.force => release_store(&mut client, &options, shard, through)?,
+        _ => false,
+    };
+    if !is_released {
         let released = client.release(shard, through, options.deadline);
         if let Err(ClientError::Rejected { outcome: SubmitOutcome::Invalid, .. }) = released
             && let Ok((_, commit)) = client.read_index(shard, options.deadline)
         {
             check_end(shard, through, commit)?;
         }
-        released.inspect_err(|_| name_owner(&options, shard, &[Purpose::Writer, Purpose::Machine]))?;
+        released.inspect_err(|_| name_owner(&options, shard, &[Purpose::Plain, Purpose::Writer]))?;
     }
     print_line(&format!(
         "released shard {shard} up to entry {through}; each node drops it when its log needs the space"
@@ -69,8 +74,7 @@ fn release_store(
     };
     if let MachineError::Client(error) = error {
         return Err(CommandError(format!(
-            "nothing was released, because shard {shard} may hold a state machine ({error}). Retry, or skip this check \
-             with --force"
+            "nothing was released, because shard {shard} may hold a state machine ({error}); retry"
         )));
     }
     check_end(shard, through, client.read_index(shard, options.deadline)?.1)?;
@@ -80,6 +84,6 @@ fn release_store(
     };
     Err(CommandError(format!(
         "shard {shard} holds a state machine, which this release would destroy, and its state cannot be stored again \
-         from here ({error}). {advice}, or give it up with --force"
+         from here ({error}). {advice}, or give it up with `plimsoll charter --shard {shard} --give-up`"
     )))
 }

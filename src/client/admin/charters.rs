@@ -7,9 +7,12 @@ use std::time::Instant;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::submitter::request::Repeat;
 use crate::client::{Client, ClientError};
-use crate::types::{Charter, KeepRule, Purpose, ShardId};
+use crate::types::{KeepRule, Purpose, ShardId};
 pub use crate::wire::client::CharterChange;
 use crate::wire::client::{HealthReport, Outcome, Request, Symptom};
+
+/// The longest time by which the search for a free shard delays an error.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The purpose of a shard, and its rule for keeping records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +33,7 @@ impl ShardCharter {
     /// Returns the charter in a node's report, if the shard has one or awaits an upgrade.
     pub(super) fn of(report: &HealthReport) -> Option<ShardCharter> {
         let awaits_upgrade = report.has(Symptom::CharterWaits);
-        let charter = Charter::decode(report.charter).filter(|it| it.is_declared() || awaits_upgrade)?;
+        let charter = report.whole_charter().filter(|it| it.is_declared() || awaits_upgrade)?;
         let is_kept_free = charter.purpose == Purpose::Open && report.has(Symptom::ServesKafka);
         let rule = match [Symptom::DropsOldest, Symptom::DropsCheckpointed].map(|symptom| report.has(symptom)) {
             [true, _] => KeepRule::Oldest,
@@ -46,6 +49,10 @@ impl ShardCharter {
     }
 }
 
+fn is_free(report: &HealthReport) -> bool {
+    ShardCharter::of(report).is_some_and(|it| it.purpose == Purpose::Open) && !report.has(Symptom::HasRecords)
+}
+
 impl fmt::Display for ShardCharter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let caveat = if self.awaits_upgrade { "; it takes no change until all nodes are upgraded" } else { "" };
@@ -58,11 +65,31 @@ impl Client {
     /// Returns the shard's charter, or `None` if its leader has not declared one yet. Fails if no leader answers
     /// within `timeout`.
     pub fn charter(&mut self, shard: ShardId, timeout: Duration) -> Result<Option<ShardCharter>, ClientError> {
+        Ok(ShardCharter::of(&self.leader_health(shard, timeout)?))
+    }
+
+    fn leader_health(&mut self, shard: ShardId, timeout: Duration) -> Result<HealthReport, ClientError> {
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             client.leader_status(node, shard, until)?;
-            let report = client.health(node, shard, until.saturating_duration_since(Instant::now()))?;
-            Ok(ShardCharter::of(&report))
+            client.health(node, shard, until.saturating_duration_since(Instant::now()))
         })
+    }
+
+    /// Explains why a shard with this owner refuses a request, and names a free shard. Searches for that shard for two
+    /// seconds at most.
+    pub fn describe_refusal(&mut self, shard: ShardId, owner: Purpose) -> String {
+        let until = Instant::now() + SEARCH_TIMEOUT.min(self.options.deadline);
+        // An engine needs shard 0.
+        let mut others = (u32::from(self.has_streams())..self.shards()).map(ShardId).filter(|other| *other != shard);
+        let free = others.try_for_each(|other| {
+            match self.leader_health(other, until.saturating_duration_since(Instant::now())) {
+                Ok(report) if is_free(&report) => Err(format!("Shard {other} is free")),
+                Ok(_) => Ok(()),
+                Err(_) => Err("Choose a shard that `plimsoll charter` shows as open".to_owned()),
+            }
+        });
+        let advice = free.err().unwrap_or_else(|| "No shard is free, so use another cluster".to_owned());
+        format!("{}. {advice}", owner.describe_owner(shard))
     }
 
     /// Changes the shard's charter, and waits until a majority has stored it.

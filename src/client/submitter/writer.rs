@@ -71,7 +71,7 @@ fn describe(outcome: SubmitOutcome) -> String {
             "no leader has answered in time; `plimsoll status` shows whether a majority of nodes runs".to_owned()
         }
         SubmitOutcome::Forbidden => {
-            "the client's role in `security.roles` may not write this shard, or it is reserved for Kafka".to_owned()
+            "the client's role in `security.roles` may not write this shard, or the shard has another owner".to_owned()
         }
         other => other.to_string(),
     }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use super::chains::SubmitChains;
 use super::rejections::RejectedSubmits;
 use crate::io::{ClientId, ClientTransport};
-use crate::types::{Access, EntryId, Index, ShardId, Time, Timestamp};
+use crate::types::{Access, ClientKind, EntryId, Index, ShardId, Time, Timestamp};
 use crate::wire::client::{Outcome, Reply, Request};
 use crate::wire::frame::{FrameBuilder, FrameKind, encode_head};
 
@@ -52,6 +52,7 @@ pub(crate) struct ClientSlot {
     /// The client has been sent a go-away. No reply follows it, and requests are discarded.
     sent_go_away: bool,
     access: Access,
+    kind: ClientKind,
     /// The client gets every new list of the members' addresses.
     pub(crate) follows_addresses: bool,
 }
@@ -79,6 +80,7 @@ impl Clients {
                 pending_requests: 0,
                 sent_go_away: false,
                 access: Access::All,
+                kind: ClientKind::Unmarked,
                 follows_addresses: false,
             });
             (self.slots.len() - 1) as u32
@@ -91,6 +93,7 @@ impl Clients {
         entry.accepted_requests = 0;
         entry.deferred_at = None;
         entry.access = Access::All;
+        entry.kind = ClientKind::Unmarked;
         entry.follows_addresses = false;
         (entry.pending_submits, entry.pending_requests, entry.sent_go_away) = (0, 0, false);
         let before = self.by_id.insert(id, slot);
@@ -213,6 +216,16 @@ impl Clients {
     pub(crate) fn restrict(&mut self, id: ClientId, access: Access) {
         let slot = self.find(id).and_then(|client| self.slot(client));
         slot.expect("a transport restricts a client that it has opened").access = access;
+    }
+
+    /// Notes the kind of a client's records.
+    pub(crate) fn mark(&mut self, id: ClientId, kind: ClientKind) {
+        let slot = self.find(id).and_then(|client| self.slot(client));
+        slot.expect("a transport marks a client that it has opened").kind = kind;
+    }
+
+    pub(crate) fn kind(&self, client: ClientRef) -> ClientKind {
+        self.slots[client.slot as usize].kind
     }
 
     pub(crate) fn may_make(&self, client: ClientRef, request: &Request<'_>) -> bool {

@@ -18,7 +18,7 @@ const NO_ROOM: Outcome = Outcome::Busy(BusyReason::Earlier);
 impl Shard {
     /// Appends the control records that the leader owes the stream in this turn.
     pub(crate) fn append_due_controls<P: Platform>(&mut self, cx: &mut Context<P>, streams: &LaneStreams) {
-        let is_taken = self.keeper.is_for_machine();
+        let is_taken = self.keeper.is_taken();
         let [own, close] = self.stream.due_controls(streams, is_taken, cx.now, cx.options.epoch_grace);
         if let Some(control) = own {
             self.append_control(cx, control, None);

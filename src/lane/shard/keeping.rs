@@ -13,7 +13,7 @@ use crate::lane::context::streams::last_dropped;
 use crate::log::Reclaim;
 use crate::log::record::STATE_SESSION;
 use crate::raft::Role;
-use crate::types::{Charter, Epoch, Index, NodeId, NodeSet, Purpose, ShardId};
+use crate::types::{Charter, ClientKind, Index, NodeId, NodeSet, Purpose, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 use crate::wire::charter::CharterNote;
 use crate::wire::client::{CharterChange, Outcome, Request, StreamRequest};
@@ -30,6 +30,8 @@ impl Shard {
             leads: self.raft.role() == Role::Leader,
             leader: self.raft.leader(),
             term: self.raft.term(),
+            level: cx.level.cluster,
+            stated_level: cx.level.stated(),
             last: self.raft.last().index,
             members: self.raft.members().all().union(NodeSet::from_iter([cx.options.node])),
             voters: self.raft.members().voters,
@@ -96,7 +98,7 @@ impl Shard {
 
     /// Returns whether only an engine's checkpoints can shorten the shard.
     pub(crate) fn is_left_to_engine<P: Platform>(&self, cx: &Context<P>) -> bool {
-        cx.streams.is_some() && !self.keeper.in_force().purpose.releases_by_itself()
+        cx.streams.is_some() && !self.keeper.is_taken()
     }
 
     /// Returns the reason to refuse a request that conflicts with the shard's purpose.
@@ -109,17 +111,22 @@ impl Shard {
     ) -> Result<(), Outcome> {
         let is_remote = || cx.streams.is_some() && cx.clients.id(client).is_some_and(P::ClientTransport::is_remote);
         let usage = match request {
-            Request::Submit(submit) | Request::Shrink(submit) => match submit.session {
-                STATE_SESSION => ShardUse::State,
-                _ if is_remote()
-                    && (submit.timestamp.0 > 0 || self.keeper.refuses_plain_records(cx.expects_takeover())) =>
-                {
-                    ShardUse::Stamp
+            Request::Submit(submit) | Request::Shrink(submit) if submit.session == STATE_SESSION => ShardUse::State,
+            Request::Submit(submit) | Request::Shrink(submit) if submit.timestamp.0 > 0 && is_remote() => {
+                ShardUse::Stamp
+            }
+            Request::Submit(submit) | Request::Shrink(submit) => {
+                let kind = cx.clients.kind(client);
+                // A local client without a kind is a part of the engine, as the simulator's probes are.
+                let is_engines =
+                    cx.streams.is_some() && (submit.timestamp.0 > 0 || kind == ClientKind::Unmarked && !is_remote());
+                let record = if is_engines { ShardUse::Engine } else { ShardUse::record_of(kind) };
+                let stays_open = || self.keeper.stays_open(record, cx.log.shard(self.id).has_records());
+                if !cx.is_reserved(self.id) && (self.keeper.accepts(record) || cx.streams.is_none() && stays_open()) {
+                    return Ok(());
                 }
-                _ if cx.is_reserved(self.id) => ShardUse::Record,
-                _ if table::accepts(self.keeper.in_force().purpose, ShardUse::Record) => return Ok(()),
-                _ => ShardUse::Record,
-            },
+                record
+            }
             Request::Idle { .. } | Request::Stream { command: StreamRequest::Advance(_), .. } if is_remote() => {
                 ShardUse::Stamp
             }
@@ -129,14 +136,15 @@ impl Shard {
                 return if is_taken { Err(Outcome::Forbidden) } else { Ok(()) };
             }
             Request::Numbered(_) if self.keeper.in_force().purpose == Purpose::Writer => return Ok(()),
-            // This opening only asks for the last number, and must take no shard from Kafka.
-            Request::OpenWriter { generation: Epoch(0), .. } if self.keeper.held().purpose.is_kafka() => {
-                let is_reserved = self.keeper.is_reserved_anywhere(&self.keep_facts(cx));
-                return if is_reserved { Err(Outcome::Forbidden) } else { Ok(()) };
-            }
             Request::Numbered(_) | Request::OpenWriter { .. } => ShardUse::Writer,
-            Request::Charter { change: CharterChange::Claim, .. } => ShardUse::Claim,
-            Request::Release { .. } => ShardUse::Release,
+            Request::Charter { change: CharterChange::Claim, .. } => match cx.clients.kind(client) {
+                ClientKind::Machine => ShardUse::SoleClaim,
+                ClientKind::Plain | ClientKind::Unmarked => ShardUse::Claim,
+            },
+            Request::Release { through, .. } => {
+                let log = cx.log.shard(self.id);
+                ShardUse::release_of(cx.clients.kind(client), log.holds_state() && *through >= log.last_state_part())
+            }
             _ => return Ok(()),
         };
         // A follower names the leader, whose charter may be newer. The first part of a record decides for all parts.
@@ -152,6 +160,7 @@ impl Shard {
     #[inline(never)]
     fn admit_use<P: Platform>(&mut self, cx: &mut Context<P>, usage: ShardUse) -> Result<(), Outcome> {
         if !self.keeper.admits_at_once(usage, cx.expects_takeover()) {
+            self.review_charter(cx);
             while let Some(content) = self.keeper.admit(usage, &self.keep_facts(cx))? {
                 self.amend_charter(cx, content);
             }
@@ -191,7 +200,7 @@ impl<P: Platform> Context<P> {
     fn enforce_charter(&mut self, shard: ShardId, in_force: &Charter) {
         let is_new = self.log.set_rule(shard, in_force.rule());
         let Some(streams) = &self.streams else { return };
-        streams.table.set_taken(shard, !table::accepts(in_force.purpose, ShardUse::Register));
+        streams.table.set_taken(shard, !table::accepts_stream(in_force));
         if is_new {
             streams.table.forget_needs(shard);
             streams.covers(&self.log, shard, last_dropped(&self.log, shard));

@@ -165,8 +165,10 @@ impl Shard {
             // The parts of an unfinished record would keep the log full, or would overwrite each other.
             let needs_all = record.appended_parts() == 0;
             let room = if needs_all { cx.log.make_room_for_all(self.id, len_bytes) } else { Ok(()) };
-            // A machine that outgrows its share with this record still gets all of it.
-            let shard = Some(self.id).filter(|_| !self.keeper.is_for_machine());
+            // A shard that outgrows its share with this record still gets all of it.
+            let is_begun_beside_engine = !needs_all && cx.streams.is_some() && self.keeper.is_taken();
+            let is_exempt = self.keeper.is_for_machine() || is_begun_beside_engine;
+            let shard = Some(self.id).filter(|_| !is_exempt);
             match room.and_then(|()| cx.log.room_for_class(shard, RecordClass::Record, payload.len())) {
                 Ok(()) if batch_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),

@@ -5,47 +5,74 @@ use core::sync::atomic::Ordering;
 
 use super::*;
 use crate::lane::shard::charter::table::ShardUse;
-use crate::types::{Access, KeepRule, Purpose, Stamp};
+use crate::types::{Access, ClientKind, ClusterLevel, KeepRule, Purpose, Stamp};
 use crate::watermark::table::WatermarkTable;
 use crate::wire::client::{CharterChange, StreamRequest};
 
 const SHARD: ShardId = ShardId(1);
 
-const USES: [ShardUse; 8] = [
-    ShardUse::Record,
+const USES: [ShardUse; 14] = [
+    ShardUse::Plain,
+    ShardUse::Command,
+    ShardUse::Unmarked,
+    ShardUse::Engine,
     ShardUse::Stamp,
     ShardUse::Register,
     ShardUse::Writer,
     ShardUse::Claim,
+    ShardUse::SoleClaim,
     ShardUse::State,
     ShardUse::Release,
+    ShardUse::MachineRelease,
+    ShardUse::AnyRelease,
     ShardUse::Gateway,
 ];
 
 impl Bench {
-    /// A lane in which a first use has given [`SHARD`] this purpose.
-    fn with_purpose(purpose: Purpose, has_engine: bool) -> Bench {
-        let shards = if purpose == Purpose::Catalog { 2 } else { 3 };
+    /// A lane at this level in which [`SHARD`] is unused.
+    fn with_open_shard(shards: u32, has_engine: bool, level: ClusterLevel) -> Bench {
         let mut bench = Bench::with_shards(1, shards, 16);
         bench.transport.0.borrow_mut().inbox.push_back(MockEvent::Opened(REMOTE));
         if has_engine {
-            let table = Arc::new(WatermarkTable::new(shards));
-            table.has_takeover.store(purpose == Purpose::Takeover, Ordering::Relaxed);
-            bench.lane.serve_engine(table);
+            bench.lane.serve_engine(Arc::new(WatermarkTable::new(shards)));
         }
+        bench.set_level(level);
         bench.run_turns(100, &[]);
         bench.lane.context.clients.restrict(BOB, Access::Gateway);
         let command = StreamRequest::Register(ShardId(0));
         bench.try_request(ALICE, Request::Stream { request: 1, shard: ShardId(0), command });
-        let first = match purpose {
-            Purpose::Open => ShardUse::Record,
-            Purpose::Writer => ShardUse::Writer,
-            Purpose::Machine => ShardUse::State,
-            Purpose::Stream | Purpose::Takeover => ShardUse::Register,
-            Purpose::Partition | Purpose::Catalog => ShardUse::Gateway,
-        };
-        assert_eq!((bench.try_use(first), bench.purpose()), ('+', purpose));
         bench
+    }
+
+    /// A lane in which a first use has given [`SHARD`] this purpose.
+    fn with_purpose(purpose: Purpose, has_engine: bool) -> Bench {
+        let first = match purpose {
+            Purpose::Open => None,
+            Purpose::Plain => Some(ShardUse::Plain),
+            Purpose::Writer => Some(ShardUse::Writer),
+            Purpose::Machine => Some(ShardUse::SoleClaim),
+            Purpose::Stream | Purpose::Takeover => Some(ShardUse::Register),
+            Purpose::Partition | Purpose::Catalog => Some(ShardUse::Gateway),
+        };
+        let shards = if purpose == Purpose::Catalog { 2 } else { 3 };
+        let mut bench = Bench::with_open_shard(shards, has_engine, ClusterLevel::Own);
+        if purpose == Purpose::Takeover {
+            bench.attach_takeover();
+        }
+        assert_eq!((first.map_or('+', |first| bench.try_use(first)), bench.purpose()), ('+', purpose));
+        bench
+    }
+
+    fn set_level(&mut self, level: ClusterLevel) {
+        self.lane.context.with_founding(|state| {
+            state.saved.level.is_held = true;
+            state.saved.level.rise_to(level);
+        });
+        self.lane.context.refresh_level();
+    }
+
+    fn attach_takeover(&mut self) {
+        self.lane.context.streams.as_ref().unwrap().table.has_takeover.store(true, Ordering::Relaxed);
     }
 
     fn purpose(&mut self) -> Purpose {
@@ -58,20 +85,32 @@ impl Bench {
         let plain = SubmitRequest { shard, timestamp: Timestamp(0), ..submit(request, &[0; 32]) };
         let generation = Epoch(1 + u32::from(self.lane.log().has_writers()));
         let (client, sent) = match usage {
-            ShardUse::Record => (ALICE, Request::Submit(plain)),
+            ShardUse::Plain | ShardUse::Command => (ALICE, Request::Submit(plain)),
+            ShardUse::Unmarked => (REMOTE, Request::Submit(plain)),
+            ShardUse::Engine => (ALICE, Request::Submit(SubmitRequest { timestamp: Timestamp(9), ..plain })),
             ShardUse::Stamp => (REMOTE, Request::Idle { request, shard, stamp: Stamp::new(Epoch(0), Timestamp(9)) }),
             ShardUse::Register => {
                 (ALICE, Request::Stream { request, shard: ShardId(0), command: StreamRequest::Register(shard) })
             }
             ShardUse::Writer => (ALICE, Request::OpenWriter { request, shard, generation }),
-            ShardUse::Claim => (ALICE, Request::Charter { request, shard, change: CharterChange::Claim }),
+            ShardUse::Claim | ShardUse::SoleClaim => {
+                (ALICE, Request::Charter { request, shard, change: CharterChange::Claim })
+            }
             ShardUse::State => (ALICE, Request::Submit(SubmitRequest { session: record::STATE_SESSION, ..plain })),
-            ShardUse::Release => (ALICE, Request::Release { request, shard, through: Index(1) }),
+            ShardUse::Release | ShardUse::MachineRelease | ShardUse::AnyRelease => {
+                (ALICE, Request::Release { request, shard, through: Index(1) })
+            }
             ShardUse::Gateway => {
                 self.lane.reserve_shards(SHARD.0..self.lane.shards.len() as u32);
                 (BOB, Request::Submit(plain))
             }
         };
+        let kind = match usage {
+            ShardUse::Command | ShardUse::SoleClaim | ShardUse::MachineRelease => ClientKind::Machine,
+            ShardUse::Unmarked | ShardUse::Claim | ShardUse::State | ShardUse::AnyRelease => ClientKind::Unmarked,
+            _ => ClientKind::Plain,
+        };
+        self.lane.context.clients.mark(client, kind);
         self.try_request(client, sent)
     }
 
@@ -97,26 +136,72 @@ impl Bench {
 }
 
 #[test]
-fn each_purpose_accepts_its_requests_and_no_others() {
-    // The purpose, whether the node has an engine, and the result of each of `USES`.
+fn each_owner_accepts_its_requests_and_no_others() {
+    // The purpose, whether the node has an engine, and the result of each of `USES`. Without an engine, a stamped
+    // record is a plain record.
     let table = [
-        (Purpose::Open, false, "+II+++++"),
-        (Purpose::Open, true, "+U+I++I+"),
-        (Purpose::Writer, false, "FII+FF+F"),
-        (Purpose::Machine, false, "+III+++F"),
-        (Purpose::Machine, true, "+FFI+++F"),
-        (Purpose::Stream, true, "+++I+IIF"),
-        (Purpose::Takeover, true, "+F+IFIIF"),
-        (Purpose::Partition, false, "FIIFFFF+"),
-        (Purpose::Partition, true, "FFFFFFF+"),
-        (Purpose::Catalog, false, "FIIFFFF+"),
-        (Purpose::Catalog, true, "FFFFFFF+"),
+        (Purpose::Open, false, "++++II++++++++"),
+        (Purpose::Open, true, "+++UU+I+++III+"),
+        (Purpose::Plain, false, "+F++IIIFFF+F+F"),
+        (Purpose::Plain, true, "+F+FFFIFFF+F+F"),
+        (Purpose::Writer, false, "FFFFII+FFF+F+F"),
+        (Purpose::Machine, false, "F++FIII+++F++F"),
+        (Purpose::Machine, true, "F++FFFI+++F++F"),
+        (Purpose::Stream, true, "FF++++I+FIIIIF"),
+        (Purpose::Takeover, true, "FFF+F+IFFIIIIF"),
+        (Purpose::Partition, false, "FFFFIIFFFFFFF+"),
+        (Purpose::Partition, true, "FFFFFFFFFFFFF+"),
+        (Purpose::Catalog, false, "FFFFIIFFFFFFF+"),
+        (Purpose::Catalog, true, "FFFFFFFFFFFFF+"),
     ];
-    let found = table.map(|(purpose, has_engine, _)| {
-        alloc::string::String::from_iter(USES.map(|usage| Bench::with_purpose(purpose, has_engine).try_use(usage)))
-    });
+    let results =
+        |bench: &dyn Fn() -> Bench| alloc::string::String::from_iter(USES.map(|usage| bench().try_use(usage)));
+    let found = table.map(|(purpose, has_engine, _)| results(&|| Bench::with_purpose(purpose, has_engine)));
     assert_eq!(found, table.map(|(.., expected)| expected));
     assert!(Purpose::ALL.iter().all(|purpose| table.iter().any(|row| row.0 == *purpose)));
+    assert_eq!(results(&|| mixed(false)), "++++III+++F++F");
+    assert_eq!(results(&|| mixed(true)), "+++FFFI+++F++F");
+}
+
+/// A lane in which a machine that may have plain records beside it has taken [`SHARD`].
+fn mixed(has_engine: bool) -> Bench {
+    let mut bench = Bench::with_purpose(Purpose::Open, has_engine);
+    assert_eq!((bench.try_use(ShardUse::Command), bench.purpose()), ('+', Purpose::Machine));
+    bench
+}
+
+#[test]
+fn records_of_unmarked_clients_keep_a_shard_open_for_their_program() {
+    let mut bench = Bench::with_purpose(Purpose::Open, false);
+    assert_eq!([ShardUse::Unmarked, ShardUse::Plain].map(|usage| bench.try_use(usage)), ['+'; 2]);
+    assert_eq!(bench.purpose(), Purpose::Open);
+    assert_eq!([ShardUse::Command, ShardUse::Plain].map(|usage| bench.try_use(usage)), ['+'; 2]);
+    assert_eq!(bench.try_use(ShardUse::Release), 'F');
+}
+
+#[test]
+fn no_client_releases_a_stored_state() {
+    let mut bench = mixed(false);
+    assert_eq!(bench.try_use(ShardUse::State), '+');
+    let state = bench.lane.log().last(SHARD).index;
+    for kind in [ClientKind::Unmarked, ClientKind::Machine] {
+        bench.lane.context.clients.mark(ALICE, kind);
+        let release = |through| Request::Release { request: 1, shard: SHARD, through };
+        assert_eq!([state, state.previous()].map(|through| bench.try_request(ALICE, release(through))), ['F', '+']);
+    }
+}
+
+#[test]
+fn sole_owner_enters_the_charter_only_at_the_new_level() {
+    for (first, other) in [(ShardUse::Plain, ShardUse::Command), (ShardUse::SoleClaim, ShardUse::Plain)] {
+        let mut bench = Bench::with_open_shard(3, false, ClusterLevel::Last);
+        assert_eq!([first, other].map(|usage| bench.try_use(usage)), ['+', 'F']);
+        let early = bench.lane.log().shard(SHARD).charter();
+        assert_eq!(early, early.without_sole_owner());
+        bench.set_level(ClusterLevel::Own);
+        assert_eq!(bench.purpose(), early.with_sole_owner().purpose);
+        assert_eq!(bench.lane.log().shard(SHARD).charter().is_sole, first == ShardUse::SoleClaim);
+    }
 }
 
 #[test]
@@ -124,30 +209,28 @@ fn former_topic_beside_an_engine_is_kept_until_it_is_given_up() {
     let mut bench = Bench::with_purpose(Purpose::Partition, true);
     assert_eq!([CharterChange::GiveUp, CharterChange::DropOldest].map(|change| bench.try_change(change)), ['I'; 2]);
     bench.lane.reserve_shards(0..0);
-    assert_eq!((bench.try_use(ShardUse::Record), bench.lane.log().shard(SHARD).rule()), ('F', KeepRule::Released));
+    assert_eq!((bench.try_use(ShardUse::Plain), bench.lane.log().shard(SHARD).rule()), ('F', KeepRule::Released));
     assert_eq!((bench.try_change(CharterChange::GiveUp), bench.purpose()), ('+', Purpose::Open));
     assert!(!bench.lane.log().shard(SHARD).has_records());
     assert_eq!(bench.try_use(ShardUse::Register), '+');
 }
 
 #[test]
-fn given_up_machine_leaves_its_shard_to_a_writer() {
-    let mut bench = Bench::with_purpose(Purpose::Machine, false);
-    assert_eq!((bench.try_change(CharterChange::GiveUp), bench.purpose()), ('+', Purpose::Open));
-    assert_eq!((bench.try_use(ShardUse::Writer), bench.purpose()), ('+', Purpose::Writer));
-    assert_eq!(bench.try_change(CharterChange::GiveUp), 'I');
+fn given_up_shard_goes_to_the_next_program() {
+    for (purpose, next) in [(Purpose::Machine, ShardUse::Writer), (Purpose::Plain, ShardUse::SoleClaim)] {
+        let mut bench = Bench::with_purpose(purpose, false);
+        assert_eq!((bench.try_change(CharterChange::GiveUp), bench.purpose()), ('+', Purpose::Open));
+        assert!(!bench.lane.log().shard(SHARD).has_records());
+        assert_eq!(bench.try_use(next), '+');
+    }
+    assert_eq!(Bench::with_purpose(Purpose::Writer, false).try_change(CharterChange::GiveUp), 'I');
 }
 
 #[test]
-fn write_into_a_former_topic_gives_up_none_of_its_records() {
+fn former_topic_refuses_other_programs() {
     let mut bench = Bench::with_purpose(Purpose::Partition, false);
     bench.lane.reserve_shards(0..0);
-    assert_eq!((bench.try_use(ShardUse::Record), bench.purpose()), ('+', Purpose::Open));
-    assert_eq!(bench.try_change(CharterChange::GiveUp), '+');
-    assert_eq!(
-        [bench.lane.log().shard(SHARD).charter().given_up, bench.lane.log().shard(SHARD).released()],
-        [Index::ZERO; 2]
-    );
+    assert_eq!([ShardUse::Plain, ShardUse::Unmarked, ShardUse::Release].map(|usage| bench.try_use(usage)), ['F'; 3]);
 }
 
 #[test]
@@ -156,26 +239,14 @@ fn no_command_ends_the_checkpoints_of_a_takeover() {
 }
 
 #[test]
-fn plain_record_that_a_takeover_would_drop_is_refused() {
-    let plain = Request::Submit(SubmitRequest { shard: SHARD, timestamp: Timestamp(0), ..submit(1, b"plain") });
-    // The purpose, whether a takeover has attached, a change of the charter, the client, and the result.
-    let cases = [
-        (Purpose::Takeover, true, None, REMOTE, 'F'),
-        (Purpose::Takeover, true, Some(CharterChange::Keep), REMOTE, 'F'),
-        (Purpose::Takeover, true, None, ALICE, '+'),
-        (Purpose::Open, true, None, REMOTE, 'F'),
-        (Purpose::Open, true, Some(CharterChange::DropOldest), REMOTE, '+'),
-        (Purpose::Open, false, None, REMOTE, '+'),
-        (Purpose::Machine, true, None, REMOTE, '+'),
-        (Purpose::Stream, false, Some(CharterChange::Keep), REMOTE, '+'),
-    ];
-    for case @ (purpose, has_takeover, change, client, expected) in cases {
-        let mut bench = Bench::with_purpose(purpose, true);
-        bench.lane.context.streams.as_ref().unwrap().table.has_takeover.store(has_takeover, Ordering::Relaxed);
-        if let Some(change) = change {
-            assert_eq!(bench.try_change(change), '+', "{case:?}");
+fn plain_record_beside_a_takeover_is_kept_or_refused() {
+    for usage in [ShardUse::Plain, ShardUse::Unmarked] {
+        let cases = [(ClusterLevel::Last, 'F', KeepRule::Checkpointed), (ClusterLevel::Own, '+', KeepRule::Released)];
+        for (level, result, rule) in cases {
+            let mut bench = Bench::with_open_shard(3, true, level);
+            bench.attach_takeover();
+            assert_eq!((bench.try_use(usage), bench.lane.log().shard(SHARD).rule()), (result, rule));
         }
-        assert_eq!(bench.try_request(client, plain), expected, "{case:?}");
     }
 }
 

@@ -478,7 +478,8 @@ impl TcpClientTransport {
         self.counters.reconnects += 1;
         *events += 1;
         let (id, access) = (client.id, client.access.clone());
-        let flow = sink(ClientEvent::Opened(id));
+        sink(ClientEvent::Opened(id));
+        let flow = sink(ClientEvent::Marked(id, hello.extensions.kind));
         if access == Access::All { Ok(flow) } else { Ok(sink(ClientEvent::Restricted(id, access))) }
     }
 

@@ -148,15 +148,24 @@ impl SpaceKeeper {
     /// Computes the room for the next state of the shard's machine again, if the shard has a state or had one.
     #[inline(always)]
     pub(in crate::log) fn update_state_room(&mut self, log: &mut ShardLog, head: &WriteHead) {
-        if log.need.is_counted || log.holds_state() || log.retention.charter.purpose == Purpose::Machine {
+        if log.need.is_counted || log.holds_state() || self.has_share(log) {
             self.count_state_room(log, head);
+        }
+    }
+
+    /// Returns whether a shard is limited like a machine. Plain records must leave room for an engine, too.
+    #[inline(always)]
+    fn has_share(&self, log: &ShardLog) -> bool {
+        match log.retention.charter.purpose {
+            Purpose::Plain => self.needed.has_engine,
+            purpose => purpose == Purpose::Machine,
         }
     }
 
     #[inline(never)]
     fn count_state_room(&mut self, log: &mut ShardLog, head: &WriteHead) {
         let holds_state = log.holds_state();
-        let is_machine = holds_state || log.retention.charter.purpose == Purpose::Machine;
+        let is_machine = holds_state || self.has_share(log);
         self.needed.machines = self.needed.machines - usize::from(log.need.is_counted) + usize::from(is_machine);
         log.need.is_counted = is_machine;
         let counted_bytes = log.count_needed();

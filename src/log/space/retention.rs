@@ -90,7 +90,8 @@ impl ShardRetention {
 
     /// Returns whether the entries that may be dropped have no readers.
     pub(in crate::log) fn drops_only_unwanted(&self) -> bool {
-        self.rule == KeepRule::Checkpointed || self.needs_release() && self.charter.purpose == Purpose::Machine
+        let has_no_readers = matches!(self.charter.purpose, Purpose::Plain | Purpose::Machine);
+        self.rule == KeepRule::Checkpointed || self.needs_release() && has_no_readers
     }
 
     /// Returns whether each entry may go once it is committed. A stored state stays under every rule.

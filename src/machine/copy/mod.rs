@@ -202,10 +202,12 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Claims the shard before the first command, and again once this copy has read a record of another program.
     async fn claim(&mut self) -> CopyResult<(), A> {
         let is_first = self.serial == 0;
-        let unread = if is_first && self.is_stale() { self.find_unread_foreign().await? } else { None };
-        let foreign = unread.or(self.foreign_record());
+        let unread = if is_first && self.is_stale() { self.survey_unread().await? } else { History::default() };
+        let last_foreign = unread.last_foreign.max(unread.last_foreign_part.0);
+        let foreign = Some(last_foreign).filter(|last| *last > Index::ZERO).or(self.foreign_record());
+        let is_new = is_first && self.first_input.is_none() && !self.history.has_input && !unread.has_input;
         if is_first || foreign.is_some() && !self.may_share {
-            self.access.claim(foreign).await?;
+            self.access.claim(foreign, is_new).await?;
         }
         self.may_share = foreign.is_some();
         Ok(())

@@ -60,18 +60,14 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         }
     }
 
-    /// Returns the last record of another program that this copy has not read, if the log may drop unreleased entries.
-    /// Applies nothing, because a watcher must miss no command.
-    pub(super) async fn find_unread_foreign(&mut self) -> CopyResult<Option<Index>, A> {
+    /// Summarises the records that this copy has not read. Applies nothing, because a watcher must miss no command.
+    pub(super) async fn survey_unread(&mut self) -> CopyResult<History, A> {
         let kept = self.kept_entries().await?;
-        if !kept.may_drop {
-            return Ok(None);
-        }
         let from = self.state.applied.max(kept.released).max(kept.given_up).next();
         let through = self.access.confirm().await?;
         let history = self.read_history(from, through).await;
         self.access.seek(self.state.applied.next());
-        Ok(Some(history?.last_foreign).filter(|foreign| *foreign >= from))
+        history
     }
 
     /// Skips the entries of the shard's former owner, and returns whether there were any. Fails if this copy is of

@@ -140,8 +140,8 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             let kept = self.access.kept_by_leader().await?;
             if !kept.accepts_states {
                 return Err(CopyError::State(
-                    "it accepts none, because it is an engine's shard or a node of 0.1.3 holds the way back; choose \
-                     another shard, or keep the state in a file"
+                    "it accepts none, because it has another owner or an engine needs it; choose a shard that \
+                     `plimsoll charter` shows as open"
                         .into(),
                 ));
             }

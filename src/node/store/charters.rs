@@ -27,8 +27,8 @@ pub(crate) fn write_restored(config: &Config, all: &[Charter]) -> io::Result<()>
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())
 }
 
-/// Completes the charters of a log whose journal was just opened. Refuses to reserve a shard for Kafka that holds
-/// records of other clients, because nobody could release them.
+/// Completes the charters of a log whose journal was just opened. Refuses to reserve a shard for Kafka that has
+/// another owner or holds records of other clients, because nobody could release them.
 pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) -> Result<(), StartError> {
     let path = config.data_dir.join(RESTORED_FILE);
     let lines = read_toml::<RestoredCharters>(&path)?.unwrap_or_default().lines;
@@ -45,18 +45,25 @@ pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) 
         if charter.purpose.is_kafka() || !is_reserved && (charter.is_declared() || !may_be_kafka) {
             continue;
         }
-        let has_writer = log.fetcher().read_has_writer(shard);
-        let why = match derive_purpose(
-            shard,
-            config.shards,
-            has_writer,
-            log.fetcher().read_last_record(shard).as_deref(),
-        ) {
+        let purpose = if charter.purpose == Purpose::Open {
+            let has_writer = log.fetcher().read_has_writer(shard);
+            derive_purpose(shard, config.shards, has_writer, log.fetcher().read_last_record(shard).as_deref())
+        } else {
+            Some(charter.purpose)
+        };
+        let why = match purpose {
             Some(purpose) if purpose.is_kafka() && !charter.is_declared() => {
                 log.set_charter(shard, Charter { purpose, ..charter });
                 continue;
             }
             Some(Purpose::Writer) => "takes records only from writers. Reserve only the shards after it".to_owned(),
+            Some(owner @ (Purpose::Stream | Purpose::Takeover)) => {
+                format!("is for {owner}. Reserve only the shards after the engine's streams, or remove [kafka]")
+            }
+            Some(owner @ (Purpose::Plain | Purpose::Machine)) => format!(
+                "is for {owner}. Reserve only the shards after it. If nobody needs any record of that shard, start \
+                 without [kafka], run `plimsoll charter --shard {shard} --give-up --force`, and add [kafka] again"
+            ),
             Some(Purpose::Open) => format!(
                 "holds records of other clients. Reserve only the shards after it. If nobody needs any record of that \
                  shard, start without [kafka], run `plimsoll release --shard {shard} --through {} --force`, and add \

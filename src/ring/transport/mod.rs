@@ -34,7 +34,7 @@ use crate::limits::{
 use crate::logging::Reporter;
 use crate::os::reactor::Waker;
 use crate::os::spin;
-use crate::types::{Access, Time};
+use crate::types::{Access, ClientKind, Time};
 
 /// Bytes of a request's row that are written to the ring. The last 8 bytes are reserved and zero. The ring's header
 /// takes their place, so that the payload begins at a cache line.
@@ -367,7 +367,10 @@ impl RingClientTransport {
         };
         while let Some(event) = next_change(self) {
             events += 1;
-            if sink(event) == Flow::Stop {
+            let opened = if let ClientEvent::Opened(id) = event { Some(id) } else { None };
+            let flow = sink(event);
+            // No state machine uses a ring.
+            if opened.map_or(flow, |id| sink(ClientEvent::Marked(id, ClientKind::Plain))) == Flow::Stop {
                 return events;
             }
         }

@@ -5,13 +5,13 @@ use core::sync::atomic::Ordering;
 
 use super::CharterRun;
 use crate::log::record::{STATE_SESSION, payload_crc};
-use crate::types::{Acks, Epoch, Index, ShardId, Term, Timestamp};
+use crate::types::{Acks, ClientKind, Epoch, Index, ShardId, Term, Timestamp};
 use crate::wire::client::{CharterChange, Outcome, Request, StreamRequest, SubmitRequest};
 
-/// A stream beside an engine, and otherwise an open shard.
+/// A stream beside an engine, and otherwise plain records.
 const STREAM: ShardId = ShardId(0);
 const BUSY: ShardId = ShardId(1);
-/// An open shard beside an engine.
+/// Plain records beside an engine.
 const WRITER: ShardId = ShardId(2);
 pub(super) const MACHINE: ShardId = ShardId(3);
 pub(super) const PARTITION: ShardId = ShardId(4);
@@ -20,6 +20,8 @@ pub(super) const SHARDS: u32 = 6;
 
 const USER_CLIENT: usize = 100;
 const GATEWAY_CLIENT: usize = 101;
+const MACHINE_CLIENT: usize = 102;
+const UNMARKED_CLIENT: usize = 103;
 
 /// The attempts at a request, one in each election timeout. The faults end after a tenth of them.
 const ATTEMPTS: u32 = 60;
@@ -47,6 +49,8 @@ impl CharterRun {
     pub(super) fn declare_purposes(&mut self) {
         self.simulator.env.borrow_mut().oracle.plain_shards = 0;
         self.simulator.env.borrow_mut().gateway_client = Some(GATEWAY_CLIENT);
+        self.simulator.env.borrow_mut().marked_clients =
+            vec![(USER_CLIENT, ClientKind::Plain), (MACHINE_CLIENT, ClientKind::Machine)];
         if self.simulator.plan.engine {
             let command = StreamRequest::Register(STREAM);
             self.insist(STREAM, |request| Request::Stream { request, shard: STREAM, command });
@@ -76,8 +80,8 @@ impl CharterRun {
     fn use_quiet_shard(&mut self) {
         let shard = *self.random.pick(&[STREAM, STREAM, WRITER, WRITER, MACHINE, PARTITION, CATALOG]);
         let through = self.simulator.env.borrow().oracle.committed_index(shard);
-        if shard >= PARTITION {
-            // Only the gateway may do that, whatever the file of the leader says.
+        if shard >= MACHINE {
+            // The shard's owner refuses that, whatever the file of the leader says.
             self.send(shard, |request| Request::Release { request, shard, through });
         }
         if shard == WRITER && !self.simulator.plan.engine {
@@ -94,15 +98,16 @@ impl CharterRun {
         contents.map(|content| content.timestamp).max().unwrap_or(0)
     }
 
-    /// Releases the busy shard, or saves a checkpoint on all nodes. That checkpoint also names the shards of the
-    /// machine and of Kafka, as an engine that has read them does. It covers the stream as far as the stream may be
-    /// dropped already.
+    /// Releases the busy shard, and saves an engine's checkpoint on all nodes. That checkpoint also names the shards
+    /// of the machine and of Kafka, as an engine that has read them does. It covers the stream as far as the stream may
+    /// be dropped already.
     fn free_busy_shard(&mut self) {
         let env = self.simulator.env.clone();
         let through = env.borrow().oracle.committed_index(BUSY);
         env.borrow_mut().oracle.on_release(BUSY, through);
+        self.send(BUSY, |request| Request::Release { request, shard: BUSY, through });
         if !self.simulator.plan.engine {
-            return self.send(BUSY, |request| Request::Release { request, shard: BUSY, through });
+            return;
         }
         let oracle = &env.borrow().oracle;
         let covered = |shard: ShardId| match oracle.committed_index(shard) {
@@ -149,7 +154,12 @@ impl CharterRun {
             Request::Submit(submit) | Request::Numbered(submit) => &PAYLOAD[..submit.payload.len()],
             _ => &[],
         };
-        let client = if shard >= PARTITION && !payload.is_empty() { GATEWAY_CLIENT } else { USER_CLIENT };
+        let client = match request {
+            Request::Release { .. } if shard == MACHINE => *self.random.pick(&[USER_CLIENT, UNMARKED_CLIENT]),
+            _ if shard == MACHINE => MACHINE_CLIENT,
+            _ if shard >= PARTITION && !payload.is_empty() => GATEWAY_CLIENT,
+            _ => USER_CLIENT,
+        };
         env.send_request(client, node, &request, payload);
     }
 }

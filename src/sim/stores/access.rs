@@ -225,7 +225,6 @@ impl SimAccess {
             holds_state: report.has(Symptom::HoldsState),
             released: Index(report.released),
             is_claimed: false,
-            may_drop: report.has(Symptom::DropsOldest),
             given_up: Index::ZERO,
         })
     }
@@ -413,7 +412,7 @@ impl ShardAccess for SimAccess {
         self.kept_by(self.leader).await.ok_or(CopyError::Access(NoAnswer))
     }
 
-    async fn claim(&mut self, _: Option<Index>) -> CopyResult<(), Self> {
+    async fn claim(&mut self, _: Option<Index>, _: bool) -> CopyResult<(), Self> {
         // These stores have no engine beside them. `charters` runs the claims.
         Ok(())
     }

@@ -8,13 +8,13 @@ use crate::wire::DecodeError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CharterChange {
-    /// Takes an open shard beside an engine for a state machine. A machine does that at its first command.
+    /// Takes an open shard for a state machine. A machine does that at its first command.
     Claim,
     /// Gives the shard the rule of `log.reclaim = "saved"`.
     Keep,
     /// Gives the shard the rule of `log.reclaim = "oldest"`.
     DropOldest,
-    /// Releases all records of a state machine or of Kafka, and opens the shard.
+    /// Releases all plain records, or all records of a state machine or of Kafka, and opens the shard.
     GiveUp,
 }
 

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use super::{GatewayReport, LossReport, NodeFacts, SaveProblem};
-use crate::types::{NodeSet, crc32c};
+use crate::types::{Charter, NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
 
@@ -113,6 +113,10 @@ pub(crate) enum Symptom {
     Founding = 61,
     /// The shard awaits its first members, and a peer runs another founding.
     SecondFounding = 62,
+    /// The shard is for plain records alone, or for its machine alone. [`HealthReport::charter`] leaves that out.
+    HasSoleOwner = 8,
+    /// The log has records that are not released.
+    HasRecords = 9,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -195,6 +199,17 @@ impl HealthReport {
     /// Adds a symptom if it is present.
     pub(crate) fn note(&mut self, symptom: Symptom, is_present: bool) {
         self.symptoms |= u64::from(is_present) << symptom as u8;
+    }
+
+    /// States the shard's charter in a form that the clients of release 0.1.3 can read, too.
+    pub(crate) fn note_charter(&mut self, charter: Charter) {
+        self.charter = charter.without_sole_owner().encode();
+        self.note(Symptom::HasSoleOwner, charter != charter.without_sole_owner());
+    }
+
+    /// Returns the whole charter, unless it is of a later release.
+    pub(crate) fn whole_charter(&self) -> Option<Charter> {
+        Charter::decode(self.charter).map(|it| if self.has(Symptom::HasSoleOwner) { it.with_sole_owner() } else { it })
     }
 
     /// Notes the members that the link called `preferred` is not used for.

@@ -249,8 +249,8 @@ pub enum Outcome {
     EpochClosed { open: Epoch },
     /// This node has dropped the requested entries. Its whole records begin with `first`.
     Compacted { first: Index },
-    /// Rejected: the client's certificate has no role that allows the request, or the shard is reserved for Kafka
-    /// or has a writer, or the request is for a raw stream and the cluster has `engine.bundles`.
+    /// Rejected: the client's certificate has no role that allows the request, or the shard has another kind of
+    /// owner, or the request is for a raw stream and the cluster has `engine.bundles`.
     Forbidden,
 }
 

@@ -9,7 +9,7 @@ use plimsoll::types::{Index, NodeId, ShardId};
 
 use super::counter::Counter;
 use super::stored::{SHARD, commit_part, drop_oldest, open, put};
-use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
+use super::{commit, first_entry, options, restart, run, short_log, start, unmarked, wrap_around};
 use crate::health::await_findings;
 use crate::{PATIENCE, cluster, wait_for};
 
@@ -17,7 +17,7 @@ const KEEPS: &str = "open, keeps records until they are released";
 const DROPS: &str = "open, drops the oldest records";
 
 fn append_record(cluster: &Cluster) -> Index {
-    commit(&mut Client::connect(options(cluster)).unwrap(), Submit::new(SHARD, b"promised"))
+    commit(&mut unmarked(cluster), Submit::new(SHARD, b"promised"))
 }
 
 fn restart_with(cluster: &mut Cluster, id: u32, reclaim: Reclaim) {
@@ -51,7 +51,7 @@ fn records_stay_until_all_files_say_oldest() {
     await_charter(&cluster, DROPS);
     wrap_around(&cluster);
     wait_for("the record goes", || first_entry(&cluster, NodeId(2)) > record);
-    assert_eq!(run(&cluster, 0, "charter --shard 1").0, format!("shard 1: {KEEPS}\n"));
+    assert_eq!(run(&cluster, 0, "charter --shard 1").0, "shard 1: plain, keeps records until they are released\n");
     restart_with(&mut cluster, 3, Reclaim::Saved);
     await_charter(&cluster, KEEPS);
 }
@@ -77,7 +77,7 @@ fn command_outlasts_a_restart_and_a_restore() {
         wrap_around(&restored);
         assert!(first_entry(&restored, NodeId(1)) <= record, "{backup}");
         assert!(run(&restored, 2, "charter --shard 0 --reclaim oldest").1.contains("add --force"));
-        assert_eq!(run(&restored, 0, "charter").0, expected);
+        assert_eq!(run(&restored, 0, "charter").0, expected.replace("1: open", "1: plain"));
         run(&restored, 0, "charter --shard 0 --reclaim oldest --force");
         restart(&mut restored);
         await_charter(&restored, DROPS);
@@ -121,7 +121,7 @@ fn records_stay_without_journals_until_a_peer_or_a_command_states_the_rules() {
     await_findings(&cluster, &[]);
     wrap_around(&cluster);
     assert!(cluster.ids().into_iter().all(|id| first_entry(&cluster, id) <= record));
-    assert_eq!(run(&cluster, 0, "charter").0, expected);
+    assert_eq!(run(&cluster, 0, "charter").0, expected.replace("1: open", "1: plain"));
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn given_up_state_that_is_stored_again_is_refused() {
     run(&cluster, 0, "kv put old 1 --state file");
     run(&cluster, 0, "charter --shard 0 --give-up --force");
     // A program of release 0.1.2 knows no charter, and stores the same keys and sessions.
-    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let client = &mut unmarked(&cluster);
     let marker = commit_part(client, Index::ZERO, &[], 0..0);
     let mut state = std::fs::read(cluster.directory().join("file")).unwrap();
     state[8..16].fill(0);
@@ -242,6 +242,7 @@ fn given_up_state_that_is_stored_again_is_refused() {
 #[test]
 fn store_refuses_a_write_that_the_log_would_drop() {
     let cluster = start("charter-stray", &ClusterOptions { tune: drop_oldest, ..short_log(1) });
+    commit(&mut unmarked(&cluster), Submit::new(SHARD, &put(b"window", b"open")));
     let stray = append_record(&cluster);
     assert!(run(&cluster, 2, "kv put door open").1.contains("no command is written"));
     run(&cluster, 0, "kv put window shut --state file");
@@ -271,7 +272,7 @@ fn submit_refuses_a_command_that_the_log_would_drop() {
     }
 }
 
-fn awaiting_engine(name: &str, has_bundles: bool) -> Cluster {
+pub(super) fn awaiting_engine(name: &str, has_bundles: bool) -> Cluster {
     let mut cluster = cluster(name, &short_log(1));
     cluster.reconfigure(NodeId(1), |config| config.engine.streams = true).unwrap();
     cluster.reconfigure(NodeId(1), |config| config.engine.bundles = has_bundles).unwrap();
@@ -296,7 +297,7 @@ fn new_store_leaves_shard_0_to_the_first_engine() {
 }
 
 /// Saves a checkpoint as an engine with raw streams does, and restarts the node, which then knows it.
-fn save_checkpoint(cluster: &mut Cluster) {
+pub(super) fn save_checkpoint(cluster: &mut Cluster) {
     let config = cluster.config(NodeId(1));
     let store = CheckpointStore::new(config.data_dir.join("checkpoints"));
     store.begin(config.cluster_id(), vec![Index(1); config.shards as usize]).unwrap().save().unwrap();
@@ -315,23 +316,6 @@ fn new_store_takes_shard_0_while_no_engine_is_known() {
 }
 
 #[test]
-fn cluster_with_bundles_refuses_plain_records_that_a_checkpoint_would_drop() {
-    let cluster = awaiting_engine("charter-plain", true);
-    let mut client = Client::connect(options(&cluster)).unwrap();
-    for shard in [SHARD, ShardId(1)] {
-        client.submit(Submit::new(shard, b"plain")).unwrap();
-        let mut completions = Vec::new();
-        while client.poll(PATIENCE, &mut completions) == 0 {}
-        assert_eq!(completions[0].outcome, SubmitOutcome::Forbidden);
-    }
-    std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
-    let (_, error) = run(&cluster, 1, "append --shard 1 --input lines");
-    assert!(error.contains("this cluster is for an engine") && !error.contains("TLS"), "{error}");
-    run(&cluster, 0, "charter --shard 1 --reclaim oldest --force");
-    commit(&mut client, Submit::new(ShardId(1), b"may be dropped"));
-}
-
-#[test]
 fn release_spares_a_machine_that_only_the_charter_knows() {
     let cluster = awaiting_engine("charter-claimed", false);
     let mut counter = Replicated::open(options(&cluster), ShardId(1), Counter::default(), None).unwrap();
@@ -342,9 +326,10 @@ fn release_spares_a_machine_that_only_the_charter_knows() {
 #[test]
 fn example_counter_releases_no_plain_record() {
     let cluster = start("charter-counter", &short_log(1));
-    commit(&mut Client::connect(options(&cluster)).unwrap(), Submit::new(SHARD, b"a first order"));
     let mut counter = Replicated::open(options(&cluster), SHARD, Counter::default(), None).unwrap();
     counter.execute(&1_i64.to_le_bytes()).unwrap();
+    commit(&mut unmarked(&cluster), Submit::new(SHARD, b"a first order"));
+    counter.read().unwrap();
     assert!(counter.store_if_due().unwrap_err().to_string().contains("another program"));
 }
 

@@ -6,7 +6,7 @@ use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated};
 use plimsoll::types::{Index, ShardId};
 
 use super::stored::{SHARD, commit_index, commit_part, open, put};
-use super::{commit, options, restart, run, short_log, start, wrap_around};
+use super::{commit, options, restart, run, short_log, start, unmarked, wrap_around};
 
 /// Regression: each copy wrote a state of its own, and their parts filled the log.
 #[test]
@@ -135,7 +135,7 @@ fn store_without_a_state_is_unchanged_by_reads_and_kept_by_a_release() {
 #[test]
 fn release_refuses_for_the_first_state_of_another_machine() {
     let cluster = start("room-other", &ClusterOptions { shards: 1, ..short_log(1) });
-    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let client = &mut unmarked(&cluster);
     commit(client, Submit::new(SHARD, b"add 1"));
     let marker = [&1_u32.to_le_bytes()[..], &[9; 4], &[0; 24]].concat();
     let through = commit(client, Submit { session: u64::from_le_bytes(*b"\0PLSTATE"), ..Submit::new(SHARD, &marker) });
@@ -147,7 +147,7 @@ fn release_refuses_for_the_first_state_of_another_machine() {
 #[test]
 fn abandoned_state_is_finished_by_the_next_copy() {
     let cluster = start("room-abandoned", &short_log(1));
-    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let client = &mut unmarked(&cluster);
     commit(client, Submit { session: 5, serial: 1, ..Submit::new(SHARD, &put(b"a", b"1")) });
     let marker = commit_part(client, Index::ZERO, &[], 0..0);
     let file = cluster.directory().join("file");
@@ -172,8 +172,9 @@ fn abandoned_state_is_finished_by_the_next_copy() {
 #[test]
 fn release_of_a_record_before_the_first_command_keeps_the_store() {
     let cluster = start("room-stray", &short_log(1));
-    let stray = commit(&mut Client::connect(options(&cluster)).unwrap(), Submit::new(SHARD, b"stray"));
-    run(&cluster, 0, "kv put door open");
+    let client = &mut unmarked(&cluster);
+    let stray = commit(client, Submit::new(SHARD, b"stray"));
+    commit(client, Submit::new(SHARD, &put(b"door", b"open")));
     run(&cluster, 0, &format!("release --shard 0 --through {stray}"));
     wrap_around(&cluster);
     assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
@@ -183,7 +184,7 @@ fn release_of_a_record_before_the_first_command_keeps_the_store() {
 #[test]
 fn file_that_shares_only_its_last_command_is_refused() {
     let cluster = start("room-shared", &short_log(1));
-    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let client = &mut unmarked(&cluster);
     let mut write = |session| commit(client, Submit { session, serial: 1, ..Submit::new(SHARD, &put(b"a", b"1")) });
     write(5);
     write(6);

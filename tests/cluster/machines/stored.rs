@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
+use plimsoll::client::{Client, ClientError, Reader, Submit, SubmitOutcome};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
 use plimsoll::machine::{KeyValueStore, KeyWrite, MachineError, Replicated, StateMachine as _};
@@ -10,7 +10,7 @@ use plimsoll::node::Config;
 use plimsoll::types::{Index, NodeId, ShardId, crc32c};
 
 use super::counter::Counter;
-use super::{commit, first_entry, options, restart, run, short_log, start, wrap_around};
+use super::{commit, first_entry, options, restart, run, short_log, start, unmarked, wrap_around};
 use crate::{PATIENCE, cluster};
 
 pub(super) const SHARD: ShardId = ShardId(0);
@@ -56,7 +56,7 @@ fn quiet_store_survives_reclaim_oldest_and_a_restore() {
 }
 
 #[test]
-fn release_keeps_a_store_unless_it_is_forced() {
+fn no_release_drops_a_store() {
     let cluster = start("stored-release", &short_log(1));
     // An earlier release of `kv` has left a write, and no state.
     open(&cluster).execute(&put(b"door", b"open")).unwrap();
@@ -69,18 +69,19 @@ fn release_keeps_a_store_unless_it_is_forced() {
     assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
 
     run(&cluster, 0, &format!("release --shard 0 --force --through {}", commit_index(&cluster)));
+    for mut client in [Client::connect(options(&cluster)).unwrap(), unmarked(&cluster)] {
+        let error = client.release(SHARD, commit_index(&cluster), PATIENCE).unwrap_err();
+        assert!(matches!(error, ClientError::Rejected { outcome: SubmitOutcome::Forbidden, .. }), "{error}");
+    }
     wrap_around(&cluster);
-    let before = commit_index(&cluster);
-    let (_, error) = run(&cluster, 2, "kv put door shut");
-    assert!(error.contains("begin with a state that was saved or stored later"), "{error}");
-    assert!(matches!(open(&cluster).execute(&put(b"door", b"shut")), Err(MachineError::Missing { .. })));
-    assert_eq!(commit_index(&cluster), before, "a command that fails writes nothing");
+    assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
 }
 
 #[test]
 fn machine_releases_no_entry_of_another_program() {
     let cluster = start("stored-foreign", &short_log(1));
-    let mut client = Client::connect(options(&cluster)).unwrap();
+    let mut client = unmarked(&cluster);
+    commit(&mut client, Submit::new(SHARD, &put(b"door", b"new")));
     let foreign = commit(&mut client, Submit::new(SHARD, b"of another program"));
     for arguments in ["kv put door open --state file", "kv put door shut --state file"] {
         let (_, warning) = run(&cluster, 0, arguments);
@@ -101,7 +102,7 @@ fn machine_releases_no_entry_of_another_program() {
     assert!(error.contains("belongs to another kind of state machine"), "{error}");
     let through = client.read_index(ShardId(1), PATIENCE).unwrap().1;
     let (_, error) = run(&cluster, 2, &format!("release --shard 1 --through {through}"));
-    assert!(error.contains("give it up with --force"), "{error}");
+    assert!(error.contains("--give-up"), "{error}");
     // A program that keeps a file releases everything that it has applied.
     counter.execute(&1_i64.to_le_bytes()).unwrap();
     counter.release().unwrap();
@@ -145,7 +146,7 @@ fn encode_state(applied: Index, values: &[(&str, &str)]) -> Vec<u8> {
 #[test]
 fn complete_state_is_found_among_commands_and_parts_of_a_dead_process() {
     let cluster = start("stored-parts", &short_log(1));
-    let client = &mut Client::connect(options(&cluster)).unwrap();
+    let client = &mut unmarked(&cluster);
     commit(client, Submit::new(SHARD, &put(b"a", b"1")));
     let [alive, dead] = [(); 2].map(|()| commit_part(client, Index::ZERO, &[], 0..0));
     let of_alive = encode_state(dead, &[("a", "1"), ("from", "alive")]);

@@ -268,6 +268,23 @@ fn checkpoint_follows_a_full_disk_and_is_backed_up_from_a_log_that_drops_its_old
 }
 
 #[test]
+fn kafka_cannot_reserve_an_idle_stream() {
+    let mut cluster = with_streams("takeover-reserved", small(1, 4));
+    let members = [Member::start(&cluster, 1, |_| {})];
+    commit(&members, 0, 1, 10);
+    drop(members);
+    cluster.kill(NODE).unwrap();
+    let reserve = |config: &mut plimsoll::node::Config| {
+        config.kafka.listen = Some("127.0.0.1:0".parse().unwrap());
+        config.kafka.shards = 2;
+    };
+    cluster.reconfigure(NODE, reserve).unwrap();
+    cluster.start(NODE).unwrap();
+    assert!(!cluster.wait(NODE).unwrap().success());
+    assert!(cluster.log(NODE).contains("Reserve only the shards after the engine's streams"), "{}", cluster.log(NODE));
+}
+
+#[test]
 fn stream_of_a_takeover_refuses_the_stamps_of_other_clients() {
     let cluster = with_streams("takeover-stranger", small(1, 1));
     let members = [Member::start(&cluster, 1, |_| {})];

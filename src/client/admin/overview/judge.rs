@@ -227,7 +227,7 @@ impl Overview {
                 "Shard {shard} keeps records of Kafka, and no node serves it: add [kafka] again, or free it with \
                  `plimsoll charter --shard {shard} --give-up`"
             )
-        } else if !self.engines().is_empty() && purpose != Purpose::Machine {
+        } else if !self.engines().is_empty() && !purpose.releases_by_itself() {
             "The log drops only what a checkpoint covers: `plimsoll checkpoint` saves one, or says why it cannot"
                 .to_owned()
         } else if holds_state || purpose == Purpose::Machine {

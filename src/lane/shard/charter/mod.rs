@@ -20,7 +20,8 @@ pub(in crate::lane) mod table;
 
 use self::recall::CharterWitnesses;
 use self::rule::{KeepFacts, MemberFiles, ShardCharters};
-use crate::types::{Charter, KeepRule, NodeId, NodeSet, Purpose, ShardId};
+use self::table::ShardOwner;
+use crate::types::{Charter, ClusterLevel, KeepRule, NodeId, NodeSet, Purpose, ShardId, Term};
 use crate::wire::charter::CharterNote;
 use crate::wire::client::{HealthReport, Symptom};
 
@@ -28,6 +29,11 @@ use crate::wire::client::{HealthReport, Symptom};
 #[derive(Default)]
 pub(crate) struct ShardKeeper {
     charters: ShardCharters,
+    /// The owner under the charter in force, including a deferred owner.
+    owner: ShardOwner,
+    /// This leader's term, and the purpose under which a program has taken the shard for itself alone. The charter
+    /// says so only at the cluster's new level, which a new cluster reaches soon after its first records.
+    deferred: Option<(Term, Purpose)>,
     files: MemberFiles,
     witnesses: CharterWitnesses,
     /// The peers that have the held charter.
@@ -78,16 +84,30 @@ impl ShardKeeper {
     /// Brings the charter up to date with the files and the shard's use. Returns whether the held charter has changed.
     pub(super) fn review(&mut self, facts: &KeepFacts, is_saved: impl FnOnce() -> bool) -> bool {
         let held = if self.awaits_charter() { self.witnesses.recall(self.held(), facts) } else { self.held() };
+        self.deferred = self.deferred.filter(|&(term, _)| facts.leads && term == facts.term);
+        let whole = self.with_deferred(held);
+        let is_due = facts.level == ClusterLevel::Own && whole != held;
+        let held = if is_due { rule::amended(whole, facts) } else { held };
         self.hold(rule::decide(held, &self.files, facts, is_saved))
     }
 
     /// As leader, writes the next version. Before the first version, changes the derived charter instead.
     pub(super) fn amend(&mut self, content: Charter, facts: &KeepFacts) {
+        if content.given_up != self.held().given_up {
+            self.deferred = None;
+        }
         self.hold(ShardCharters::of(rule::amended(content, facts), &self.files, facts));
+    }
+
+    /// Adds the deferred owner to a charter.
+    fn with_deferred(&self, charter: Charter) -> Charter {
+        let is_deferred = self.deferred.is_some_and(|(_, purpose)| purpose == charter.purpose);
+        if is_deferred { charter.with_sole_owner() } else { charter }
     }
 
     fn hold(&mut self, next: ShardCharters) -> bool {
         let before = core::mem::replace(&mut self.charters, next).held;
+        self.owner = ShardOwner::of(&self.with_deferred(next.in_force));
         let is_later = (next.held.term, next.held.revision) >= (before.term, before.revision);
         assert!(is_later, "a charter goes back from {before:?} to {:?}", next.held);
         if next.held != before && next.held.is_declared() {
@@ -130,6 +150,11 @@ impl ShardKeeper {
         self.in_force().purpose == Purpose::Machine
     }
 
+    /// Returns whether the shard is no engine's to use.
+    pub(crate) fn is_taken(&self) -> bool {
+        self.in_force().purpose.releases_by_itself()
+    }
+
     /// Returns whether the log drops the oldest records until a takeover has saved a checkpoint.
     pub(crate) fn awaits_first_save(&self) -> bool {
         self.in_force().rule() == KeepRule::Oldest && !self.in_force().has_saved
@@ -138,7 +163,8 @@ impl ShardKeeper {
     pub(super) fn report(&self, facts: &KeepFacts, report: &mut HealthReport) {
         let ShardCharters { held, in_force } = self.charters;
         let rule = if facts.last_state_part.is_some() { KeepRule::Released } else { in_force.rule() };
-        report.charter = held.encode();
+        report.note_charter(self.with_deferred(held));
+        report.note(Symptom::HasRecords, facts.has_records);
         report.note(Symptom::DropsOldest, rule == KeepRule::Oldest);
         report.note(Symptom::DropsCheckpointed, rule == KeepRule::Checkpointed && facts.serves_engine);
         report.note(Symptom::ExpectsCheckpoints, facts.expects_checkpoints());

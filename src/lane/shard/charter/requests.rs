@@ -2,11 +2,24 @@
 
 use super::ShardKeeper;
 use super::rule::{self, KeepFacts};
-use super::table::{self, Ruling, ShardUse};
-use crate::types::{Charter, Index, KeepRule, Purpose};
+use super::table::{Ruling, ShardOwner, ShardUse};
+use crate::types::{Charter, ClusterLevel, Index, Purpose};
 use crate::wire::client::{BusyReason, CharterChange, Outcome};
 
 impl ShardKeeper {
+    /// Returns whether the shard's owner accepts a record without any condition.
+    #[inline]
+    pub(crate) fn accepts(&self, record: ShardUse) -> bool {
+        self.owner.ruling(record) == Ruling::Yes
+    }
+
+    /// Returns whether a shard without an engine accepts a record, and stays without an owner. Records of unmarked
+    /// clients may be the commands of a machine, which must not lose its shard.
+    #[inline]
+    pub(crate) fn stays_open(&self, record: ShardUse, has_records: bool) -> bool {
+        self.owner == ShardOwner::Nobody && (record == ShardUse::Unmarked || record == ShardUse::Plain && has_records)
+    }
+
     /// Returns whether [`ShardKeeper::admit`] accepts a use whatever the other facts are. The records of the gateway
     /// and of a remote engine thus need none.
     #[inline]
@@ -19,41 +32,61 @@ impl ShardKeeper {
     }
 
     /// Looks a use up in the table. Returns new content if the charter must change first. Ask again after that change.
-    pub(crate) fn admit(&self, usage: ShardUse, facts: &KeepFacts) -> Result<Option<Charter>, Outcome> {
+    pub(crate) fn admit(&mut self, usage: ShardUse, facts: &KeepFacts) -> Result<Option<Charter>, Outcome> {
         let held = self.held();
         let purpose = rule::purpose(held, &self.files, facts);
         if purpose != held.purpose {
             return Ok(Some(Charter { purpose, ..held }));
         }
         let owner = match usage {
-            ShardUse::Gateway => held.purpose,
+            ShardUse::Gateway => ShardOwner::of(&held),
             // The takeover may be about to register the shard.
-            ShardUse::Stamp if facts.expects_takeover() => Purpose::Takeover,
-            _ => self.in_force().purpose,
+            ShardUse::Stamp if facts.expects_takeover() => ShardOwner::Takeover,
+            _ => self.owner,
         };
-        match (table::ruling(owner, usage), usage) {
-            (Ruling::Yes, _) => Ok(None),
-            (Ruling::No, _) => Err(Outcome::Forbidden),
-            (Ruling::Unfit, _) => Err(Outcome::Invalid),
-            (Ruling::Takes, ShardUse::Gateway) => Ok(Some(Charter { purpose: self.in_force().purpose, ..held })),
-            // Without an engine, the stored state itself declares a machine.
-            (Ruling::Own | Ruling::Takes, _) if !facts.serves_engine => Ok(None),
-            (Ruling::Own, _) if owner == Purpose::Machine && self.accepts_states(facts) => Ok(None),
-            (Ruling::Own, _) => Err(Outcome::Invalid),
-            (Ruling::Takes, ShardUse::State) if !self.accepts_states(facts) => Err(Outcome::Invalid),
-            (Ruling::Takes, _) if is_needed_by_engine(facts) => Err(Outcome::Invalid),
-            (Ruling::Takes, _) if !held.is_declared() => Err(Outcome::Busy(BusyReason::Earlier)),
-            (Ruling::Takes, _) => Ok(Some(Charter { purpose: Purpose::Machine, ..held })),
-            (Ruling::Left, _) if self.is_reserved_anywhere(facts) => Err(Outcome::Forbidden),
-            (Ruling::Left, ShardUse::Release) => Ok(None),
-            (Ruling::Left, _) => {
-                // Without an engine, the topic's records stay as plain records, which nobody has given up.
-                let given_up = if facts.serves_engine { facts.last } else { held.given_up };
-                let open = Charter { purpose: Purpose::Open, given_up, ..held };
-                let would_drop = facts.serves_engine || open.rule() == KeepRule::Oldest;
-                if would_drop && facts.has_records { Err(Outcome::Forbidden) } else { Ok(Some(open)) }
+        let is_left_to_engine = facts.serves_engine && owner == ShardOwner::Nobody;
+        match owner.ruling(usage) {
+            Ruling::No => Err(Outcome::Forbidden),
+            Ruling::Unfit => Err(Outcome::Invalid),
+            _ if usage == ShardUse::State && !self.accepts_states(facts) => Err(Outcome::Invalid),
+            _ if usage.is_release() && is_left_to_engine => Err(Outcome::Invalid),
+            Ruling::Yes => Ok(None),
+            Ruling::Takes if !facts.serves_engine && self.stays_open(usage, facts.has_records) => Ok(None),
+            Ruling::Takes
+                if matches!(usage, ShardUse::Plain | ShardUse::Unmarked) && !can_keep_plain_records(facts) =>
+            {
+                admit_unkept(usage, facts).map(|()| None)
+            }
+            Ruling::Takes => {
+                let taken = self.take(usage, facts)?;
+                Ok(Some(self.defer(taken, facts)))
             }
         }
+    }
+
+    /// Returns the charter under the program that makes this use.
+    fn take(&self, usage: ShardUse, facts: &KeepFacts) -> Result<Charter, Outcome> {
+        let held = self.held();
+        let purpose = match usage {
+            ShardUse::Gateway => return Ok(Charter { purpose: self.in_force().purpose, ..held }),
+            ShardUse::Plain | ShardUse::Unmarked => Purpose::Plain,
+            _ if self.owner == ShardOwner::Nobody && is_needed_by_engine(facts) => return Err(Outcome::Invalid),
+            _ => Purpose::Machine,
+        };
+        // A charter without a version stays on this node, so a checkpoint could drop the records of the other nodes.
+        if facts.serves_engine && !held.is_declared() {
+            return Err(Outcome::Busy(BusyReason::Earlier));
+        }
+        Ok(Charter { purpose, is_sole: usage == ShardUse::SoleClaim, ..held })
+    }
+
+    /// Returns the part of new content that the cluster's level allows, and remembers the rest.
+    fn defer(&mut self, content: Charter, facts: &KeepFacts) -> Charter {
+        if facts.level == ClusterLevel::Own || content == content.without_sole_owner() {
+            return content;
+        }
+        self.deferred = Some((facts.term, content.without_sole_owner().purpose));
+        content.without_sole_owner()
     }
 
     /// Returns the content that a command asks for, if any, and the last entry to release with it.
@@ -64,7 +97,7 @@ impl ShardKeeper {
         has_journal: bool,
     ) -> Result<(Option<Charter>, Index), Outcome> {
         let held = self.held();
-        let owner = self.in_force().purpose;
+        let owner = self.with_deferred(*self.in_force()).purpose;
         let files_keep = self.files.dropping().intersection(facts.members).is_empty();
         // A command for the rule also ends its loss.
         let stated = if held.is_lost() { Charter { is_disputed: false, files_keep, ..held } } else { held };
@@ -80,7 +113,7 @@ impl ShardKeeper {
             }
             CharterChange::GiveUp if owner == Purpose::Open => held,
             CharterChange::GiveUp if owner.releases_by_itself() && !self.is_reserved_anywhere(facts) => {
-                Charter { purpose: Purpose::Open, given_up: facts.last, ..held }
+                Charter { purpose: Purpose::Open, is_sole: false, given_up: facts.last, ..held }
             }
             CharterChange::DropOldest | CharterChange::GiveUp => return Err(Outcome::Invalid),
         };
@@ -88,22 +121,15 @@ impl ShardKeeper {
         Ok((Some(next), if change == CharterChange::GiveUp { next.given_up.min(facts.last) } else { Index::ZERO }))
     }
 
-    /// Returns whether the shard refuses plain records, because a takeover's checkpoint would drop them unsaved.
-    pub(crate) fn refuses_plain_records(&self, expects_takeover: bool) -> bool {
-        let charter = self.in_force();
-        let may_be_checkpointed = charter.is_lost() && charter.purpose == Purpose::Open;
-        expects_takeover && (charter.rule() == KeepRule::Checkpointed || may_be_checkpointed)
-    }
-
     /// Returns whether a machine may store its state here, and release its commands. Beside an engine, shard 0
     /// must stay whole for the engine.
     pub(super) fn accepts_states(&self, facts: &KeepFacts) -> bool {
         let is_free = matches!(rule::purpose(self.held(), &self.files, facts), Purpose::Open | Purpose::Machine);
-        !facts.serves_engine || is_free && !facts.is_registry
+        is_free && self.owner != ShardOwner::Plain && !(facts.serves_engine && facts.is_registry)
     }
 
     /// Returns whether a member's file may reserve the shard for Kafka.
-    pub(crate) fn is_reserved_anywhere(&self, facts: &KeepFacts) -> bool {
+    fn is_reserved_anywhere(&self, facts: &KeepFacts) -> bool {
         let is_unsure = self.held().is_declared() && !self.files.has_majority(facts.voters);
         is_unsure || !self.files.reserving.intersection(facts.members).is_empty()
     }
@@ -113,4 +139,23 @@ impl ShardKeeper {
 /// machine that has begun there may keep the shard.
 fn is_needed_by_engine(facts: &KeepFacts) -> bool {
     facts.is_registry && facts.expects_checkpoints() && (facts.has_bundles || !facts.has_records)
+}
+
+/// Returns whether a charter can protect plain records. An engine needs shard 0, and the charters of the last level
+/// cannot keep them from its checkpoints.
+fn can_keep_plain_records(facts: &KeepFacts) -> bool {
+    !facts.serves_engine || !facts.is_registry && facts.level == ClusterLevel::Own
+}
+
+/// Decides on a plain record that no charter can protect.
+fn admit_unkept(usage: ShardUse, facts: &KeepFacts) -> Result<(), Outcome> {
+    if usage == ShardUse::Unmarked && facts.level < ClusterLevel::Own && !facts.expects_takeover() {
+        // A program of the last release goes on during the upgrade. Its first record after that takes the shard.
+        Ok(())
+    } else if !facts.is_registry && facts.stated_level == ClusterLevel::Own {
+        // A new cluster rises within a few heartbeats.
+        Err(Outcome::Busy(BusyReason::Earlier))
+    } else {
+        Err(Outcome::Forbidden)
+    }
 }

@@ -1,6 +1,6 @@
 //! Decides which records of a shard a node may delete.
 
-use crate::types::{Charter, Index, NodeId, NodeSet, Purpose, StatedFiles, Term};
+use crate::types::{Charter, ClusterLevel, Index, NodeId, NodeSet, Purpose, StatedFiles, Term};
 
 /// The facts about a shard on which its charter depends, as one node knows them.
 #[derive(Clone, Copy, Debug)]
@@ -10,6 +10,9 @@ pub(crate) struct KeepFacts {
     /// The leader of the node's term, if the node knows it.
     pub(crate) leader: Option<NodeId>,
     pub(crate) term: Term,
+    pub(crate) level: ClusterLevel,
+    /// The highest level that this node allows.
+    pub(crate) stated_level: ClusterLevel,
     pub(crate) last: Index,
     /// The members, and this node.
     pub(crate) members: NodeSet,
@@ -150,8 +153,7 @@ pub(super) fn purpose(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> 
         Purpose::Open if has_state => Purpose::Machine,
         // A release without charters has stored the gateway's records, or has opened the stream.
         Purpose::Open if is_reserved_by_all && facts.has_records => facts.kafka_purpose,
-        Purpose::Machine if facts.is_stream_open => stream,
-        Purpose::Machine if !facts.serves_engine && !has_state => Purpose::Open,
+        Purpose::Plain | Purpose::Machine if facts.is_stream_open => stream,
         purpose => purpose,
     }
 }

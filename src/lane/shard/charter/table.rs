@@ -1,23 +1,48 @@
-//! The requests that a shard of each purpose accepts.
+//! The requests that a shard of each owner accepts.
 
-use crate::types::Purpose;
+use crate::types::{Charter, ClientKind, Purpose};
+
+/// The kind of program that has a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum ShardOwner {
+    #[default]
+    Nobody,
+    Plain,
+    Writer,
+    Machine,
+    /// A machine that may have plain records among its commands.
+    Mixed,
+    Stream,
+    Takeover,
+    Kafka,
+}
 
 /// A request, as far as it matters to a shard's owner. Reads matter to nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShardUse {
-    /// A plain record, or a record of the engine beside the node. Machines send their commands as plain records.
-    Record,
-    /// A request from the network that moves the clock of a stream, or a plain record that a takeover would lose.
+    Plain,
+    Command,
+    /// A plain record or a command, from a client that does not state its kind.
+    Unmarked,
+    /// A stamped record of the engine beside the node.
+    Engine,
+    /// A request from the network that moves the clock of a stream.
     Stamp,
     /// The registration of the shard as a stream.
     Register,
     /// The opening or a record of a writer.
     Writer,
-    /// The announcement of a machine's first command.
+    /// The announcement of a machine's first command, from a client that does not state its kind.
     Claim,
+    /// The claim of a machine that has found no record of another program.
+    SoleClaim,
     /// A part of a stored state.
     State,
+    /// A release that is no machine's.
     Release,
+    MachineRelease,
+    /// A release from a client that does not state its kind.
+    AnyRelease,
     /// A record or a release of the node's Kafka gateway.
     Gateway,
 }
@@ -29,33 +54,75 @@ pub(super) enum Ruling {
     No,
     /// The outcome is `Invalid`.
     Unfit,
-    /// Accepted unless the shard is left to an engine's checkpoints.
-    Own,
-    /// Accepted, and the request's program becomes the owner.
+    /// The request's program asks to become the owner.
     Takes,
-    /// Accepted once no file reserves the shard for Kafka, unless that would let the log drop the topic's records.
-    Left,
 }
 
-#[inline]
-pub(super) fn ruling(purpose: Purpose, usage: ShardUse) -> Ruling {
-    use Ruling::{Left, No, Own, Takes, Unfit, Yes};
-    #[rustfmt::skip]
-    const TABLE: [[Ruling; 8]; Purpose::ALL.len()] = [
-        //              Record Stamp Register Writer Claim  State  Release Gateway
-        /* Open      */ [Yes,  Yes,  Yes,     Yes,   Takes, Takes, Own,    Takes],
-        /* Writer    */ [No,   No,   No,      Yes,   No,    No,    Yes,    No],
-        /* Machine   */ [Yes,  No,   No,      Unfit, Yes,   Own,   Own,    No],
-        /* Stream    */ [Yes,  Yes,  Yes,     Unfit, Yes,   Unfit, Unfit,  No],
-        /* Takeover  */ [Yes,  No,   Yes,     Unfit, No,    Unfit, Unfit,  No],
-        /* Partition */ [Left, No,   No,      Left,  Left,  Left,  Left,   Yes],
-        /* Catalog   */ [Left, No,   No,      Left,  Left,  Left,  Left,   Yes],
-    ];
-    TABLE[purpose as usize][usage as usize]
+impl ShardOwner {
+    pub(super) fn of(charter: &Charter) -> ShardOwner {
+        match charter.purpose {
+            Purpose::Open => ShardOwner::Nobody,
+            Purpose::Plain => ShardOwner::Plain,
+            Purpose::Writer => ShardOwner::Writer,
+            Purpose::Machine if charter.is_sole => ShardOwner::Machine,
+            Purpose::Machine => ShardOwner::Mixed,
+            Purpose::Stream => ShardOwner::Stream,
+            Purpose::Takeover => ShardOwner::Takeover,
+            Purpose::Partition | Purpose::Catalog => ShardOwner::Kafka,
+        }
+    }
+
+    #[inline]
+    pub(super) fn ruling(self, usage: ShardUse) -> Ruling {
+        use Ruling::{No, Takes, Unfit, Yes};
+        #[rustfmt::skip]
+        const TABLE: [[Ruling; 8]; 14] = [
+            //                    Nobody Plain  Writer Machine Mixed  Stream Takeover Kafka
+            /* Plain          */ [Takes, Yes,   No,    No,     Yes,   No,    No,      No],
+            /* Command        */ [Takes, No,    No,    Yes,    Yes,   No,    No,      No],
+            /* Unmarked       */ [Takes, Yes,   No,    Yes,    Yes,   Yes,   No,      No],
+            /* Engine         */ [Yes,   No,    No,    No,     No,    Yes,   Yes,     No],
+            /* Stamp          */ [Yes,   No,    No,    No,     No,    Yes,   No,      No],
+            /* Register       */ [Yes,   No,    No,    No,     No,    Yes,   Yes,     No],
+            /* Writer         */ [Yes,   Unfit, Yes,   Unfit,  Unfit, Unfit, Unfit,   No],
+            /* Claim          */ [Takes, No,    No,    Yes,    Yes,   Yes,   No,      No],
+            /* SoleClaim      */ [Takes, No,    No,    Yes,    Takes, No,    No,      No],
+            /* State          */ [Takes, No,    No,    Yes,    Yes,   Unfit, Unfit,   No],
+            /* Release        */ [Yes,   Yes,   Yes,   No,     No,    Unfit, Unfit,   No],
+            /* MachineRelease */ [Yes,   No,    No,    Yes,    Yes,   Unfit, Unfit,   No],
+            /* AnyRelease     */ [Yes,   Yes,   Yes,   Yes,    Yes,   Unfit, Unfit,   No],
+            /* Gateway        */ [Takes, No,    No,    No,     No,    No,    No,      Yes],
+        ];
+        TABLE[usage as usize][self as usize]
+    }
 }
 
-/// Returns whether a shard accepts a use without any condition.
-#[inline]
-pub(in crate::lane) fn accepts(purpose: Purpose, usage: ShardUse) -> bool {
-    ruling(purpose, usage) == Ruling::Yes
+impl ShardUse {
+    /// Returns the use of a record that is no engine's.
+    #[inline]
+    pub(crate) fn record_of(kind: ClientKind) -> ShardUse {
+        match kind {
+            ClientKind::Plain => ShardUse::Plain,
+            ClientKind::Machine => ShardUse::Command,
+            ClientKind::Unmarked => ShardUse::Unmarked,
+        }
+    }
+
+    /// Returns the use of a release. No machine releases the last part of its own stored state.
+    pub(crate) fn release_of(kind: ClientKind, covers_state: bool) -> ShardUse {
+        match kind {
+            ClientKind::Machine if !covers_state => ShardUse::MachineRelease,
+            ClientKind::Unmarked if !covers_state => ShardUse::AnyRelease,
+            _ => ShardUse::Release,
+        }
+    }
+
+    pub(super) fn is_release(self) -> bool {
+        matches!(self, ShardUse::Release | ShardUse::MachineRelease | ShardUse::AnyRelease)
+    }
+}
+
+/// Returns whether an engine may register a shard with this charter.
+pub(in crate::lane) fn accepts_stream(charter: &Charter) -> bool {
+    ShardOwner::of(charter).ruling(ShardUse::Register) == Ruling::Yes
 }

@@ -17,7 +17,7 @@ const NOT_YET: Outcome = Outcome::Busy(BusyReason::Earlier);
 
 impl ShardStream {
     /// Returns the control records that the leader owes now: one for its own stream, and the close of an epoch.
-    /// `is_taken` says that a machine has taken the shard, while another leader registered it.
+    /// `is_taken` says that another program has taken the shard, while another leader registered it.
     #[inline]
     pub(crate) fn due_controls(
         &mut self,

@@ -48,7 +48,7 @@ impl TestServer {
         port.poll(watch.now(), &mut |event| {
             match event {
                 ClientEvent::Opened(id) => opened.push(id),
-                ClientEvent::Restricted(..) => {}
+                ClientEvent::Restricted(..) | ClientEvent::Marked(..) => {}
                 ClientEvent::Lifeline(_, event) => lifelines.push(event),
                 ClientEvent::Closed(id) => closed.push(id),
                 ClientEvent::Frame { from, bytes } => frames.entry(from).or_default().push(bytes.to_vec()),

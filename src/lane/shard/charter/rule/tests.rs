@@ -24,6 +24,8 @@ fn leader() -> KeepFacts {
         leads: true,
         leader: Some(NodeId(1)),
         term: Term(7),
+        level: ClusterLevel::Own,
+        stated_level: ClusterLevel::Own,
         last: Index(100),
         members: nodes(&[1, 2, 3]),
         voters: nodes(&[1, 2, 3]),
@@ -109,6 +111,7 @@ fn use_of_a_shard_changes_its_rule() {
     let [oldest, saved] = [false, true].map(declared);
     let topic = Charter { purpose: Purpose::Partition, ..oldest };
     let machine = Charter { purpose: Purpose::Machine, ..saved };
+    let plain = Charter { purpose: Purpose::Plain, ..saved };
     let given_up = Charter { given_up: Index(50), ..saved };
     let state = KeepFacts { last_state_part: Some(Index(50)), ..leader() };
     let engine = KeepFacts { serves_engine: true, ..leader() };
@@ -119,7 +122,8 @@ fn use_of_a_shard_changes_its_rule() {
         ("topic without files",  topic,    "ooo", leader(), Released,     1),
         ("stored state",         saved,    "sss", state,    Released,     2),
         ("state given up",       given_up, "sss", state,    Checkpointed, 1),
-        ("machine has left",     machine,  "sss", leader(), Checkpointed, 2),
+        ("machine has no state", machine,  "sss", leader(), Released,     1),
+        ("plain beside engine",  plain,    "sss", engine,   Released,     1),
         ("machine has claimed",  machine,  "sss", engine,   Released,     1),
         ("stream was opened",    machine,  "sss", opened,   Checkpointed, 2),
     ]);

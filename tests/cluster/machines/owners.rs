@@ -1,0 +1,83 @@
+//! Plain records and state machines that meet in a shard.
+
+use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
+use plimsoll::local::ClusterOptions;
+use plimsoll::machine::Replicated;
+use plimsoll::types::{Index, ShardId};
+
+use super::charters::{awaiting_engine, save_checkpoint};
+use super::counter::Counter;
+use super::stored::{SHARD, open, put};
+use super::{commit, options, restart, run, short_log, start, unmarked, wrap_around};
+use crate::way_back::await_level;
+use crate::{PATIENCE, wait_for};
+
+fn outcome(client: &mut Client, shard: ShardId, record: &[u8]) -> SubmitOutcome {
+    client.submit(Submit::new(shard, record)).unwrap();
+    let mut completions = Vec::new();
+    while client.poll(PATIENCE, &mut completions) == 0 {}
+    completions[0].outcome
+}
+
+#[test]
+fn first_write_takes_the_shard_and_a_refusal_names_a_free_shard() {
+    let mut cluster = start("owners-first", &ClusterOptions { shards: 3, ..short_log(3) });
+    await_level(&cluster, "0.2.0", &[]);
+    std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
+    run(&cluster, 0, "kv put door open");
+    run(&cluster, 0, "append --shard 1 --input lines");
+    for _ in 0..2 {
+        let (_, error) = run(&cluster, 1, "append --input lines");
+        assert!(error.contains("shard 0 is for a state machine") && error.contains("Shard 2 is free"), "{error}");
+        let (_, error) = run(&cluster, 2, "kv put door shut --shard 1");
+        assert!(error.contains("shard 1 is for plain records") && error.contains("Shard 2 is free"), "{error}");
+        restart(&mut cluster);
+    }
+    run(&cluster, 0, "charter --shard 1 --give-up --force");
+    run(&cluster, 0, "kv put door shut --shard 1");
+    assert_eq!(run(&cluster, 0, "kv list").0, "door open\n");
+}
+
+#[test]
+fn new_machine_joins_no_other_program() {
+    let cluster = start("owners-new", &short_log(1));
+    commit(&mut unmarked(&cluster), Submit::new(SHARD, b"a first order"));
+    run(&cluster, 0, "kv put door open --shard 1");
+    for shard in [SHARD, ShardId(1)] {
+        let mut counter = Replicated::open(options(&cluster), shard, Counter::default(), None).unwrap();
+        let error = counter.submit(&1_i64.to_le_bytes()).unwrap_err().to_string();
+        assert!(error.contains("has records of another program"), "{error}");
+    }
+}
+
+#[test]
+fn mixed_shard_keeps_its_writers_and_its_store() {
+    let cluster = start("owners-mixed", &short_log(1));
+    let mut earlier = unmarked(&cluster);
+    commit(&mut earlier, Submit::new(SHARD, &put(b"door", b"open")));
+    commit(&mut earlier, Submit::new(SHARD, b"a first order"));
+    let mut plain = Client::connect(options(&cluster)).unwrap();
+    commit(&mut plain, Submit::new(SHARD, b"a second order"));
+    open(&cluster).execute(&put(b"window", b"shut")).unwrap();
+    let last = commit(&mut plain, Submit::new(SHARD, b"a third order"));
+    plain.release(SHARD, last, PATIENCE).unwrap_err();
+    run(&cluster, 0, &format!("release --shard 0 --through {last}"));
+    wrap_around(&cluster);
+    assert_eq!(run(&cluster, 0, "kv list").0, "door open\nwindow shut\n");
+}
+
+#[test]
+fn plain_records_beside_an_engine_outlast_its_checkpoints() {
+    for has_bundles in [false, true] {
+        let mut cluster = awaiting_engine("owners-engine", has_bundles);
+        let mut client = Client::connect(options(&cluster)).unwrap();
+        let first = commit(&mut client, Submit::new(ShardId(1), b"plain"));
+        assert_eq!(outcome(&mut client, SHARD, b"plain"), SubmitOutcome::Forbidden);
+        save_checkpoint(&mut cluster);
+        let kept = "shard 1: plain, keeps records until they are released\n";
+        wait_for(kept, || run(&cluster, 0, "charter --shard 1").0 == kept);
+        let mut reader = Reader::open_any(options(&cluster), ShardId(1), Index(1)).unwrap();
+        assert_eq!(reader.next_record(PATIENCE).unwrap().unwrap().payload, b"plain");
+        client.release(ShardId(1), first, PATIENCE).unwrap();
+    }
+}
