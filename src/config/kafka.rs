@@ -26,6 +26,9 @@ pub struct KafkaConfig {
     /// The file with the password of each user of SASL/PLAIN.
     #[serde(skip_serializing_if = "is_default")]
     pub users: BTreeMap<String, PathBuf>,
+    /// The consumer groups of each client that may not use all groups. A final `*` stands for any end of a name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub groups: BTreeMap<String, Vec<String>>,
     /// Whether a topic is created when a client first asks for it.
     #[serde(skip_serializing_if = "is_default")]
     pub auto_create_topics: bool,
@@ -75,8 +78,10 @@ impl KafkaConfig {
     }
 
     pub(super) fn check_users(&self, security: &SecurityConfig) -> Result<(), ConfigError> {
-        let Some(user) = self.users.keys().find(|user| !security.roles.contains_key(*user)) else { return Ok(()) };
-        Err(invalid("kafka.users", format!("has {user:?}, who has no role; add one to security.roles")))
+        let users = self.users.keys().map(|name| ("kafka.users", name));
+        let mut names = users.chain(self.groups.keys().map(|name| ("kafka.groups", name)));
+        let Some((key, name)) = names.find(|(_, name)| !security.roles.contains_key(*name)) else { return Ok(()) };
+        Err(invalid(key, format!("has {name:?}, who has no role; add one to security.roles")))
     }
 
     fn check_shards(&self, config: &Config) -> Result<(), ConfigError> {
@@ -164,6 +169,7 @@ mod tests {
             ("shards = 2\ntopics.a = { streams = [0], retention_ms = 1 }", "remove `retention_ms`"),
             ("shards = 3\ndefault_partitions = 3", "kafka.default_partitions"),
             ("shards = 2\nusers.audit = 'password'", "security.roles"),
+            ("shards = 2\ngroups.audit = ['audit']", "kafka.groups"),
         ] {
             let error = parse(kafka).and_then(|config| config.check()).unwrap_err().to_string();
             assert!(error.contains(remedy), "{kafka}: {error}");

@@ -5,6 +5,7 @@
 //! error. Reasons why a node would not start with the configuration are listed separately, in [`Report::unmet`].
 
 mod dpdk;
+mod kafka;
 mod kernel;
 mod machine;
 mod network;

@@ -10,7 +10,7 @@ use crate::config::{AdminAccess, Config, RoleConfig};
 use crate::node::trial::{EXPIRED_HOLD, awaits_upgrade};
 use crate::types::{ClusterLevel, Purpose, ShardId};
 
-const TOPIC: &str = "upgrade";
+pub(super) const TOPIC: &str = "upgrade";
 
 const LAST: ClusterLevel = ClusterLevel::Last;
 
@@ -26,6 +26,7 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
     }
     access(config, report);
     way_back(config, report);
+    super::kafka::examine(config, report);
     if config.engine.streams {
         report.suboptimal(
             TOPIC,

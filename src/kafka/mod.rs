@@ -71,16 +71,27 @@ pub struct TopicConfig {
     pub retention_ms: u64,
 }
 
+/// A client whose certificate or password is accepted.
+pub(crate) struct AdmittedClient {
+    /// The name in `security.roles`.
+    pub(crate) name: Arc<str>,
+    pub(crate) access: Access,
+    /// The signal that ends the access.
+    pub(crate) withdrawal: Withdrawal,
+}
+
 /// Decides which requests a client may make.
 pub(crate) trait Authenticator: Send {
     /// Returns the configuration for a new TLS connection.
     fn tls(&self) -> Arc<rustls::ServerConfig>;
     /// Returns whether connections without TLS are accepted, too.
     fn accepts_plain(&self) -> bool;
-    /// Returns the access of a verified certificate, and the signal that ends it. Fails if it has no role.
-    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<(Access, Withdrawal)>;
-    /// Returns the access of a user and the signal that ends it, if the password is correct.
-    fn check_password(&self, user: &str, password: &str) -> Option<(Access, Withdrawal)>;
+    /// Admits the holder of a verified certificate. Fails if it has no role.
+    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<AdmittedClient>;
+    /// Admits a user, if the password is correct.
+    fn check_password(&self, user: &str, password: &str) -> Option<AdmittedClient>;
+    /// Returns whether `kafka.groups` grants a consumer group to the client with this name.
+    fn grants_group(&self, name: &str, group: &str) -> bool;
     /// Returns a receiver that wakes whenever such a signal may have been given.
     fn reloads(&self) -> tokio::sync::watch::Receiver<()>;
 }

@@ -16,12 +16,11 @@ use super::running::RunningNode;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::config::Config;
-use crate::kafka::{Authenticator, Gateway, GatewayOptions};
+use crate::kafka::{AdmittedClient, Authenticator, Gateway, GatewayOptions};
 use crate::os::affinity::avoid_cores;
 use crate::ring::attach::AttachPoint;
-use crate::types::{Access, NodeId};
+use crate::types::NodeId;
 use crate::watermark::table::WatermarkTable;
-use crate::wire::seal::Withdrawal;
 
 /// The default of Kafka's `group.initial.rebalance.delay.ms`.
 const INITIAL_REBALANCE_DELAY_MS: u64 = 3000;
@@ -74,12 +73,19 @@ impl Authenticator for SharedSecurity {
         self.get().accepts_plain
     }
 
-    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<(Access, Withdrawal)> {
-        self.admit(chain, false).map(|admission| (admission.access, admission.withdrawal))
+    fn check_certificate(&self, chain: &[CertificateDer<'_>]) -> io::Result<AdmittedClient> {
+        let rights = self.admit(chain, false)?;
+        let (name, _) = self.get().role_of(chain.first(), false)?;
+        Ok(AdmittedClient { name, access: rights.access, withdrawal: rights.withdrawal })
     }
 
-    fn check_password(&self, user: &str, password: &str) -> Option<(Access, Withdrawal)> {
-        self.admit_user(user, password)
+    fn check_password(&self, user: &str, password: &str) -> Option<AdmittedClient> {
+        let (access, withdrawal) = self.admit_user(user, password)?;
+        Some(AdmittedClient { name: user.into(), access, withdrawal })
+    }
+
+    fn grants_group(&self, name: &str, group: &str) -> bool {
+        self.get().grants_group(name, group)
     }
 
     fn reloads(&self) -> tokio::sync::watch::Receiver<()> {

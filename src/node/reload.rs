@@ -14,10 +14,11 @@ use crate::security::SecurityError;
 use crate::types::{NodeId, NodeSet, ShardId};
 
 /// Keys that a reload applies, or that have no effect.
-const LOADED_KEYS: [&str; 9] = [
+const LOADED_KEYS: [&str; 10] = [
     "member",
     "join",
     "dpdk.peer",
+    "kafka.groups",
     "kafka.users",
     "security.ca",
     "security.certificate",

@@ -15,6 +15,7 @@ mod metadata;
 #[allow(dead_code, reason = "the tests of clusters use the rest")]
 mod proxy;
 mod records;
+mod roles;
 mod space;
 mod streams;
 #[path = "../support/mod.rs"]

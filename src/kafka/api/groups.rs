@@ -1,8 +1,6 @@
 //! Requests about the members of consumer groups. [`crate::kafka::groups`] has their rules.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -18,7 +16,7 @@ use kafka_protocol::messages::{
     SyncGroupResponse,
 };
 
-use super::{error_code, roles, text};
+use super::{KafkaSession, error_code, roles, text};
 use crate::kafka::broker::Broker;
 use crate::kafka::groups::{JoinAnswer, JoinTerms, MemberClaim, subscription};
 use crate::kafka::store::catalog::StoredMember;
@@ -57,9 +55,8 @@ impl MemberStanding {
 }
 
 pub(super) async fn join(
-    broker: &Broker,
+    session: &KafkaSession<'_>,
     header: &RequestHeader,
-    address: SocketAddr,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
     let session_timeout_ms = request.session_timeout_ms.max(0) as u32;
@@ -69,7 +66,7 @@ pub(super) async fn join(
         id: request.member_id.to_string(),
         instance: request.group_instance_id.as_deref().map(str::to_owned),
         client: format!("{:.128}", header.client_id.as_deref().unwrap_or_default()),
-        host: format!("/{}", address.ip()),
+        host: format!("/{}", session.address.ip()),
         session_timeout_ms,
         rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
         protocols: protocols.collect(),
@@ -78,11 +75,11 @@ pub(super) async fn join(
     let terms = JoinTerms {
         protocol_type: &request.protocol_type,
         requires_id: header.request_api_version >= 4,
-        initial_delay: broker.options.initial_rebalance_delay,
+        initial_delay: session.broker.options.initial_rebalance_delay,
     };
     let response = JoinGroupResponse::default();
     let ((id, group), has_assignments) =
-        match async { broker.coordinator()?.join(&request.group_id, terms, member).await }.await {
+        match async { session.coordinator_of(&request.group_id)?.join(&request.group_id, terms, member).await }.await {
             Ok(JoinAnswer::Joined(joined)) => (joined, false),
             Ok(JoinAnswer::Replaced(joined)) => (joined, true),
             Ok(JoinAnswer::IdRequired(id)) => {
@@ -108,31 +105,28 @@ pub(super) async fn join(
         .with_members(members.collect())
 }
 
-pub(super) async fn sync(broker: &Broker, request: SyncGroupRequest) -> SyncGroupResponse {
+pub(super) async fn sync(session: &KafkaSession<'_>, request: SyncGroupRequest) -> SyncGroupResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
     let assignments = request.assignments.iter().map(|it| (it.member_id.as_str(), &it.assignment[..])).collect();
-    let synced =
-        async { broker.coordinator()?.sync(&request.group_id, claim, request.generation_id, &assignments).await };
+    let coordinator = session.coordinator_of(&request.group_id);
+    let synced = async { coordinator?.sync(&request.group_id, claim, request.generation_id, &assignments).await };
     let synced = synced.await;
     SyncGroupResponse::default().with_error_code(error_code(&synced)).with_assignment(synced.unwrap_or_default())
 }
 
-pub(super) fn heartbeat(
-    broker: &Broker,
-    standing: &RefCell<MemberStanding>,
-    request: &HeartbeatRequest,
-) -> HeartbeatResponse {
+pub(super) fn heartbeat(session: &KafkaSession<'_>, request: &HeartbeatRequest) -> HeartbeatResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let result = broker.coordinator().and_then(|coordinator| {
+    let result = session.coordinator_of(&request.group_id).and_then(|coordinator| {
         coordinator.with_group(&request.group_id, |group, now| group.heartbeat(claim, request.generation_id, now))
     });
-    standing.borrow_mut().note(&request.group_id, error_code(&result));
+    session.standing.borrow_mut().note(&request.group_id, error_code(&result));
     HeartbeatResponse::default().with_error_code(error_code(&result))
 }
 
-pub(super) fn leave(broker: &Broker, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+pub(super) fn leave(session: &KafkaSession<'_>, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
+    let coordinator = session.coordinator_of(&request.group_id);
     let leave = |id: &str, instance: Option<&str>| {
-        broker.coordinator()?.with_group(&request.group_id, |group, now| group.leave(MemberClaim { id, instance }, now))
+        coordinator.clone()?.with_group(&request.group_id, |group, now| group.leave(MemberClaim { id, instance }, now))
     };
     if version < 3 {
         return LeaveGroupResponse::default().with_error_code(error_code(&leave(&request.member_id, None)));
@@ -143,7 +137,7 @@ pub(super) fn leave(broker: &Broker, request: LeaveGroupRequest, version: i16) -
             .with_member_id(member.member_id)
             .with_group_instance_id(member.group_instance_id)
     });
-    LeaveGroupResponse::default().with_error_code(error_code(&broker.coordinator())).with_members(members.collect())
+    LeaveGroupResponse::default().with_error_code(error_code(&coordinator)).with_members(members.collect())
 }
 
 /// Answers a member of the protocol of KIP-848. librdkafka would wait in silence if the request were not announced.
@@ -170,11 +164,18 @@ pub(super) async fn list(broker: &Broker, request: &ListGroupsRequest) -> ListGr
     ListGroupsResponse::default().with_groups(groups.collect())
 }
 
-pub(super) fn describe(broker: &Broker, request: DescribeGroupsRequest, access: &Access) -> DescribeGroupsResponse {
-    let operations =
-        if request.include_authorized_operations { roles::group_operations(access) } else { roles::NOT_REQUESTED };
+pub(super) fn describe(
+    session: &KafkaSession<'_>,
+    request: DescribeGroupsRequest,
+    access: &Access,
+) -> DescribeGroupsResponse {
     let groups = BTreeSet::from_iter(request.groups).into_iter().map(|name| {
-        let found = broker.coordinator().map(|coordinator| coordinator.describe(&name));
+        let operations = if request.include_authorized_operations {
+            roles::group_operations(access, session.may_use_group(&name))
+        } else {
+            roles::NOT_REQUESTED
+        };
+        let found = session.broker.coordinator().map(|coordinator| coordinator.describe(&name));
         let described = DescribedGroup::default().with_group_id(name).with_error_code(error_code(&found));
         let described = described.with_authorized_operations(operations);
         let Ok(Some((state, group))) = found else { return described.with_group_state(text("Dead")) };

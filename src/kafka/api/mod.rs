@@ -15,8 +15,10 @@ mod topics;
 use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::RequestHeader;
 use kafka_protocol::protocol::StrBytes;
 use tokio::sync::watch;
@@ -28,11 +30,12 @@ use self::groups::MemberStanding;
 use self::login::Login;
 use self::metadata::Directions;
 use self::produce::UnsettledBatches;
-use super::KafkaResult;
 use super::broker::Broker;
 use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
+use super::groups::Coordinator;
 use super::store::catalog::TopicId;
+use super::{AdmittedClient, KafkaResult};
 use crate::types::Access;
 use crate::wire::seal::Withdrawal;
 
@@ -91,9 +94,13 @@ impl KafkaSession<'_> {
         let _ = self.phase.subscribe().wait_for(|present| *present >= phase).await;
     }
 
+    /// Gives the client the access of its certificate.
+    pub(super) fn admit(&self, client: AdmittedClient) {
+        self.login.borrow_mut().admit(client);
+    }
+
     /// Waits until a reload withdraws the client's certificate or password, or changes its role.
-    pub(super) async fn await_withdrawal(&self, of_certificate: Option<Withdrawal>, mut reloads: watch::Receiver<()>) {
-        self.login.borrow_mut().withdrawals.extend(of_certificate);
+    pub(super) async fn await_withdrawal(&self, mut reloads: watch::Receiver<()>) {
         while !self.login.borrow().withdrawals.iter().any(Withdrawal::is_declared) && reloads.changed().await.is_ok() {}
     }
 
@@ -153,7 +160,7 @@ impl KafkaSession<'_> {
                 respond!(fetch::fetch(broker, &self.fetch, &self.gaps, &request, version).await)
             }
             RequestBody::ListOffsets(request) => respond!(offsets::list(broker, request).await),
-            RequestBody::OffsetCommit(request) => respond!(offsets::commit(broker, &self.standing, request).await),
+            RequestBody::OffsetCommit(request) => respond!(offsets::commit(self, request).await),
             RequestBody::OffsetFetch(request) => respond!(offsets::fetch(broker, request).await),
             RequestBody::OffsetDelete(request) => respond!(offsets::delete(broker, request, is_admin).await),
             RequestBody::ApiVersions(_request) => respond!(cluster::api_versions(true)),
@@ -178,15 +185,15 @@ impl KafkaSession<'_> {
             RequestBody::IncrementalAlterConfigs(request) => respond!(configs::alter(broker, request, is_admin).await),
             RequestBody::JoinGroup(request) => {
                 let group = request.group_id.to_string();
-                let response = groups::join(broker, header, self.address, request).await;
+                let response = groups::join(self, header, request).await;
                 self.standing.borrow_mut().note(&group, response.error_code);
                 respond!(response)
             }
-            RequestBody::SyncGroup(request) => respond!(groups::sync(broker, request).await),
-            RequestBody::Heartbeat(request) => respond!(groups::heartbeat(broker, &self.standing, &request)),
-            RequestBody::LeaveGroup(request) => respond!(groups::leave(broker, request, version)),
+            RequestBody::SyncGroup(request) => respond!(groups::sync(self, request).await),
+            RequestBody::Heartbeat(request) => respond!(groups::heartbeat(self, &request)),
+            RequestBody::LeaveGroup(request) => respond!(groups::leave(self, request, version)),
             RequestBody::ListGroups(request) => respond!(groups::list(broker, &request).await),
-            RequestBody::DescribeGroups(request) => respond!(groups::describe(broker, request, access)),
+            RequestBody::DescribeGroups(request) => respond!(groups::describe(self, request, access)),
             RequestBody::DeleteGroups(request) => respond!(groups::delete(broker, request, is_admin).await),
             RequestBody::ConsumerGroupHeartbeat(_request) => respond!(groups::refuse_new_protocol()),
             RequestBody::SaslHandshake(request) => {
@@ -194,6 +201,26 @@ impl KafkaSession<'_> {
             }
             RequestBody::SaslAuthenticate(request) => respond!(self.login.borrow_mut().authenticate(broker, &request)),
         }
+    }
+
+    /// Returns whether the client may change the members and the offsets of a group.
+    fn may_use_group(&self, group: &str) -> bool {
+        let login = self.login.borrow();
+        let authenticator = self.broker.options.authenticator.as_ref();
+        login.access.as_ref().is_some_and(roles::is_admin)
+            || authenticator.is_some_and(|it| it.grants_group(&login.name, group))
+    }
+
+    /// Returns the coordinator for a request that changes the members or the offsets of a group.
+    fn coordinator_of(&self, group: &str) -> KafkaResult<Rc<Coordinator>> {
+        if self.may_use_group(group) {
+            return self.broker.coordinator();
+        }
+        let name = &self.login.borrow().name;
+        let group = format!("{group:.128}");
+        self.broker
+            .warn(format_args!("Kafka client {name:?} may not use the group {group:?}; grant it in kafka.groups"));
+        Err(ResponseError::GroupAuthorizationFailed)
     }
 
     /// Tells the client where to go. If this node is lost, the connection closes after the response.

@@ -1,6 +1,5 @@
 //! `ListOffsets`, `OffsetCommit`, `OffsetFetch` and `OffsetDelete`.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::ResponseError;
@@ -15,8 +14,7 @@ use kafka_protocol::messages::{
     OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
 
-use super::groups::MemberStanding;
-use super::{error_code, text};
+use super::{KafkaSession, error_code, text};
 use crate::kafka::broker::Broker;
 use crate::kafka::groups::MemberClaim;
 use crate::kafka::store::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset};
@@ -62,13 +60,10 @@ async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) ->
     }
 }
 
-pub(super) async fn commit(
-    broker: &Broker,
-    standing: &RefCell<MemberStanding>,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
+pub(super) async fn commit(session: &KafkaSession<'_>, request: OffsetCommitRequest) -> OffsetCommitResponse {
+    let KafkaSession { broker, standing, .. } = session;
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let coordinator = broker.coordinator().and_then(|coordinator| {
+    let coordinator = session.coordinator_of(&request.group_id).and_then(|coordinator| {
         let generation = request.generation_id_or_member_epoch;
         let checked =
             coordinator.with_group(&request.group_id, |group, now| group.check_commit(claim, generation, now));

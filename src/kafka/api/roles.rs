@@ -15,7 +15,7 @@ const IDEMPOTENT_WRITE: i32 = 1 << 12;
 /// The operations in a response to a client that has not requested them.
 pub(super) const NOT_REQUESTED: i32 = i32::MIN;
 
-/// Returns whether a client may change topics, and delete groups and their offsets.
+/// Returns whether a client may change topics, use every group, and delete groups and their offsets.
 pub(super) fn is_admin(access: &Access) -> bool {
     matches!(access, Access::All | Access::Operate | Access::Write(None))
 }
@@ -34,6 +34,7 @@ pub(super) fn topic_operations(access: &Access, shards: &[u32]) -> i32 {
     READ | DESCRIBE | DESCRIBE_CONFIGS | writes | allowed_if(is_admin(access), CREATE | DELETE | ALTER | ALTER_CONFIGS)
 }
 
-pub(super) fn group_operations(access: &Access) -> i32 {
-    READ | DESCRIBE | allowed_if(is_admin(access), DELETE)
+/// `may_use`: whether the client may join the group, and commit its offsets.
+pub(super) fn group_operations(access: &Access, may_use: bool) -> i32 {
+    DESCRIBE | allowed_if(may_use, READ) | allowed_if(is_admin(access), DELETE)
 }

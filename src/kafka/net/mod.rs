@@ -83,14 +83,14 @@ async fn secure_and_serve(
         (Some(authenticator), true) => {
             let stream = TlsAcceptor::from(authenticator.tls()).accept(socket).await?;
             let chain = stream.get_ref().1.peer_certificates();
-            let (access, withdrawal) = chain.map(|chain| authenticator.check_certificate(chain)).transpose()?.unzip();
-            if access.is_some() {
+            let session = session(None);
+            if let Some(chain) = chain {
+                session.admit(authenticator.check_certificate(chain)?);
                 permit.trust();
             }
-            let session = session(access);
             tokio::select! {
                 biased;
-                () = session.await_withdrawal(withdrawal, authenticator.reloads()) => {
+                () = session.await_withdrawal(authenticator.reloads()) => {
                     Err(io::Error::other("its certificate or password is withdrawn, or has another role"))
                 }
                 result = connection::serve(stream, &session, permit) => result,

@@ -1,5 +1,6 @@
 //! The certificates of this node and the roles of other ones, which are replaced while the node runs.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -58,6 +59,8 @@ pub(crate) struct Security {
     pub(crate) identity: TlsIdentity,
     pub(crate) roles: Roles,
     pub(crate) passwords: Passwords,
+    /// The key `kafka.groups`.
+    groups: BTreeMap<String, Vec<String>>,
     pub(crate) accepts_plain: bool,
     expiry: Option<SystemTime>,
     pub(crate) kafka: Arc<rustls::ServerConfig>,
@@ -199,8 +202,19 @@ impl Security {
         let lists = RevocationLists::read(&credentials);
         let node_name = config.security.node_name.clone();
         let accepts_plain = !config.security.required;
-        let security =
-            Security { identity, roles, passwords, accepts_plain, expiry, kafka, authorities, lists, node_name };
+        let groups = config.kafka.groups.clone();
+        let security = Security {
+            identity,
+            roles,
+            passwords,
+            groups,
+            accepts_plain,
+            expiry,
+            kafka,
+            authorities,
+            lists,
+            node_name,
+        };
         if security.time_left() < EXPIRY_NOTICE {
             let days = security.time_left().as_secs() / 86_400;
             let advice = "renew it with `plimsoll cert`, and run `plimsoll reload`";
@@ -239,6 +253,12 @@ impl Security {
         role == Some(&holder.role)
     }
 
+    /// Returns whether a Kafka client has a grant for a consumer group.
+    pub(crate) fn grants_group(&self, name: &str, group: &str) -> bool {
+        let matches = |grant: &String| grant.strip_suffix('*').map_or(grant == group, |start| group.starts_with(start));
+        self.groups.get(name).is_some_and(|grants| grants.iter().any(matches))
+    }
+
     fn role_of_user(&self, user: &str, hash: &[u8]) -> Option<&CertificateRole> {
         let (_, role) = self.roles.of([user])?;
         self.passwords.0.get(user)?.iter().any(|known| known.as_ref() == hash).then_some(role)
@@ -246,7 +266,7 @@ impl Security {
 
     /// Returns the name and the role of a certificate's holder. Fails if it lacks a role, or must be a node and is
     /// none.
-    pub(super) fn role_of(
+    pub(crate) fn role_of(
         &self,
         certificate: Option<&CertificateDer<'_>>,
         must_be_node: bool,
