@@ -117,7 +117,7 @@ fn check_topic(config: &Config, name: &str, topic: &TopicConfig) -> Result<(), C
             "has `streams`, but with engine.bundles one entry holds the transactions of many streams; remove the topic, \
              and read the transactions with `plimsoll read`",
         )
-    } else if has_streams && topic.retention_ms > 0 {
+    } else if has_streams && topic.stated_retention_ms() > Some(0) {
         rejected("has `streams`, which the engine's checkpoints shorten; remove `retention_ms`")
     } else if let Some(stream) = topic.streams.iter().find(|stream| **stream >= first_reserved) {
         rejected(&format!("has stream {stream}; choose from the engine's shards 0 to {}", first_reserved - 1))
@@ -155,6 +155,16 @@ mod tests {
         assert!(error.key == "kafka.topics.b" && error.to_string().contains("engine.bundles"), "{error}");
         config.kafka.topics.remove("b");
         assert_eq!(config.check_values(), Ok(()));
+    }
+
+    #[test]
+    fn missing_retention_stays_apart_from_every_stated_one() {
+        for (key, stated_ms) in [("", None), ("retention_ms = 0", Some(0)), ("retention_ms = '7d'", Some(604_800_000))]
+        {
+            let config = parse(&format!("shards = 2\n[kafka.topics.a]\npartitions = 1\n{key}")).unwrap();
+            assert_eq!(config.kafka.topics["a"].stated_retention_ms(), stated_ms);
+            assert_eq!(config.to_toml().unwrap().contains("retention_ms"), stated_ms.is_some());
+        }
     }
 
     #[test]

@@ -9,6 +9,13 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
         return;
     }
     examine_groups(config, report);
+    report.suboptimal(
+        TOPIC,
+        "a Kafka topic keeps its retention, by default 0, so the log may overwrite its records. A new topic keeps \
+         seven days, and refuses producers once it fills its share of the log",
+        "set retention.ms on the topics that `plimsoll status` names; create a topic with retention.ms=0 if the log \
+         should overwrite it",
+    );
 }
 
 fn examine_groups(config: &Config, report: &mut Report) {

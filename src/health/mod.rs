@@ -205,7 +205,8 @@ fn assess_gateways(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     for witness in evidence.witnesses {
         let HealthReport { gateway, members, connected, .. } = witness.report;
         let is_filling = witness.status.log_used_permille >= LOG_USED_NOTICE;
-        verdict.note(Problem::KafkaRetention, gateway.retention_ms > 0 && is_filling);
+        verdict.note(Problem::KafkaShareFull, gateway.has_full_share());
+        verdict.note(Problem::KafkaRetention, gateway.has_unbounded_retention() && is_filling);
         for (problem, peers) in
             [(Problem::KafkaShardsDiffer, gateway.other_shards), (Problem::KafkaSettingsDiffer, gateway.other_settings)]
         {

@@ -318,6 +318,8 @@ fn kafka_catalog_and_retention_are_reported_as_they_fill() {
     scene.report(3).gateway.catalog_permille = 999;
     scene.witness(1).status.log_used_permille = 500;
     scene.expect(&[(Problem::LogFilling, &[1]), (Problem::KafkaCatalogFull, &[]), (Problem::KafkaRetention, &[])]);
+    scene.report(1).gateway.share = crate::wire::client::GatewayReport::IN_SHARE;
+    scene.expect(&[(Problem::LogFilling, &[1]), (Problem::KafkaCatalogFull, &[])]);
 }
 
 #[test]

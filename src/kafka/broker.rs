@@ -17,14 +17,16 @@ use super::codec::compression::RecordBuffer;
 use super::groups::Coordinator;
 use super::settings::{self, DescribedSetting};
 use super::store::catalog::{Catalog, CatalogWriter, Topic};
+use super::store::forgotten::ProducerIds;
 use super::store::journal::{Journal, RETRY_PAUSE};
 use super::store::partition::Partition;
 use super::store::ring::{LaneRing, ShardClient};
+use super::store::share::LaneShare;
 use super::store::stream::StreamPartition;
 use super::store::{PartitionReader, QueueBudget};
-use super::{GatewayOptions, KafkaResult};
+use super::{DEFAULT_RETENTION_MS, GatewayOptions, KafkaResult};
 use crate::logging::Reporter;
-use crate::types::{NodeId, NodeSet, ShardId, Term, Time};
+use crate::types::{ClusterLevel, NodeId, NodeSet, ShardId, Term, Time};
 
 /// Requests that read logs at the same time. It bounds the memory of incomplete responses.
 const READERS_MAX: usize = 16;
@@ -39,6 +41,7 @@ pub(super) struct Broker {
     pub(super) budget: QueueBudget,
     pub(super) readers: Semaphore,
     pub(super) record_buffer: RefCell<RecordBuffer>,
+    pub(super) producer_ids: ProducerIds,
     rings: Vec<Rc<LaneRing>>,
     partitions: BTreeMap<ShardId, Partition>,
     /// Present while this node leads the catalog's shard.
@@ -53,13 +56,23 @@ impl Broker {
         let journal = |shard| Journal::new(ShardClient::new(&rings, ShardId(shard)));
         let (data_shards, budget) = (options.shards.start..options.shards.end - 1, QueueBudget::default());
         let catalog = Rc::new(Catalog::new(journal(data_shards.end), data_shards.clone(), &options));
-        let partition = |shard| (ShardId(shard), Partition::new(journal(shard), Rc::clone(&catalog), budget.clone()));
+        let mut shares = BTreeMap::new();
+        let mut partitions = BTreeMap::new();
+        for shard in data_shards.map(ShardId) {
+            let new_share = || Rc::new(LaneShare::new(ShardClient::new(&rings, shard), Rc::clone(&catalog)));
+            let share = Rc::clone(shares.entry(shard.lane(rings.len() as u16).0).or_insert_with(new_share));
+            partitions.insert(shard, Partition::new(journal(shard.0), Rc::clone(&catalog), budget.clone(), share));
+        }
+        for share in shares.into_values() {
+            spawn_local(async move { share.run().await });
+        }
         let broker = Rc::new(Broker {
-            partitions: data_shards.map(partition).collect(),
+            partitions,
             cluster: GatewayCluster::start(&options, Rc::clone(&catalog), &rings),
             catalog,
             budget,
             record_buffer: RefCell::default(),
+            producer_ids: ProducerIds::default(),
             readers: Semaphore::new(READERS_MAX),
             coordinator: RefCell::default(),
             reporter: RefCell::default(),
@@ -70,6 +83,7 @@ impl Broker {
         for &shard in broker.partitions.keys() {
             let (serving, reporting) = (Rc::clone(&broker), Rc::clone(&broker));
             spawn_local(async move {
+                serving.cluster.await_first_read().await;
                 serving.partitions[&shard].run(async |since| serving.cluster.await_catalog_of(since).await).await
             });
             spawn_local(async move { reporting.partitions[&shard].report_retention().await });
@@ -147,14 +161,18 @@ impl Broker {
     fn retention_action(&self, name: &str) -> Option<TopicAction> {
         let topic = self.catalog.topic(name)?;
         let retention_ms = self.catalog.wanted_retention_ms(name, &topic);
-        let replaced_ms = self.catalog.settings(name).replaced_retention_ms;
+        let replaced_ms = self.catalog.replaced_retention_ms(name, &topic);
         if replaced_ms.is_none() && retention_ms > topic.retention_ms {
             return Some(TopicAction::Lengthen { retention_ms });
         }
         let changes_setting = match self.options.topics.get(name) {
-            Some(declared) => replaced_ms.is_some_and(|replaced_ms| replaced_ms != declared.retention_ms),
-            None => replaced_ms.is_none() && topic.retention_ms > 0,
+            Some(declared) => replaced_ms.is_some_and(|it| it != declared.stated_retention_ms().unwrap_or(0)),
+            None => replaced_ms.is_none() && !matches!(topic.retention_ms, 0 | DEFAULT_RETENTION_MS),
         };
+        // At the level of 0.1.3, a single file with 0 would seem to agree with files that lack the key.
+        if retention_ms == 0 && topic.retention_ms > 0 && self.catalog.level.get() == ClusterLevel::Last {
+            return None;
+        }
         let is_due = (changes_setting || retention_ms != topic.retention_ms) && self.coordinator().is_ok();
         (is_due && self.has_equal_files()).then_some(TopicAction::AdoptFiles)
     }

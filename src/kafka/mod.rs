@@ -16,6 +16,7 @@
 
 mod api;
 mod broker;
+mod clock;
 mod cluster;
 mod codec;
 mod groups;
@@ -31,7 +32,7 @@ use std::ops::Range;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use rustls::pki_types::CertificateDer;
@@ -40,6 +41,7 @@ use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
 use self::broker::Broker;
+use self::clock::{TimeBounds, wall_clock_ms};
 #[cfg(feature = "sim")]
 pub use self::codec::fuzz;
 pub(crate) use self::metrics::GatewayMetrics;
@@ -56,19 +58,43 @@ use crate::wire::seal::Withdrawal;
 /// Maximum number of shards that are reserved for the gateway.
 pub const RESERVED_SHARDS_MAX: u32 = 1024;
 
+/// The retention of a topic for which nobody has chosen one: seven days, within the [share](store::share) of the log.
+/// The further millisecond tells it from a chosen week, in a form that gateways of all releases obey.
+const DEFAULT_RETENTION_MS: u64 = WEEK_MS + 1;
+const WEEK_MS: u64 = 7 * 86_400_000;
+
 /// A result whose error is the code that the client gets.
 type KafkaResult<T> = Result<T, ResponseError>;
 
 /// A topic as the configuration or a client requests it. It has either partitions or streams.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TopicConfig {
     /// The number of partitions that producers write.
     pub partitions: u32,
     /// The engine's streams, one per partition. Such a topic is read-only.
     pub streams: Vec<u32>,
-    /// Minimum time for which a record is kept, even if that fills the log.
+    /// Minimum time for which a record is kept, even if that fills the log. The default value stands for a missing key:
+    /// a new topic then keeps seven days within a share of the log, and an existing topic keeps its retention.
+    #[serde(skip_serializing_if = "is_default_retention")]
     pub retention_ms: u64,
+}
+
+impl Default for TopicConfig {
+    fn default() -> TopicConfig {
+        TopicConfig { partitions: 0, streams: Vec::new(), retention_ms: DEFAULT_RETENTION_MS }
+    }
+}
+
+impl TopicConfig {
+    /// Returns the retention, unless the key is missing.
+    pub(crate) fn stated_retention_ms(&self) -> Option<u64> {
+        Some(self.retention_ms).filter(|it| !is_default_retention(it))
+    }
+}
+
+fn is_default_retention(retention_ms: &u64) -> bool {
+    *retention_ms == DEFAULT_RETENTION_MS
 }
 
 /// A client whose certificate or password is accepted.
@@ -135,6 +161,7 @@ impl Gateway {
         attach_point: &AttachPoint,
         prepare: impl FnOnce() + Send + 'static,
     ) -> io::Result<Gateway> {
+        TimeBounds::start();
         let (stop, stopped) = oneshot::channel();
         let (report, started) = std::sync::mpsc::channel();
         let (attach_point, metrics) = (attach_point.clone(), Arc::clone(&options.metrics));
@@ -166,11 +193,6 @@ impl Drop for Gateway {
             let _ = thread.join();
         }
     }
-}
-
-/// Returns the milliseconds since 1970.
-fn wall_clock_ms() -> u64 {
-    SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// Returns an id that no gateway has returned before, unless 64 random bits are equal.

@@ -4,6 +4,7 @@ use kafka_protocol::ResponseError;
 
 use super::codec::batch::BATCH_BYTES_MAX;
 use super::store::catalog::{ExplainedError, TopicSettings};
+use super::{DEFAULT_RETENTION_MS, WEEK_MS};
 
 pub(super) const RETENTION: &str = "retention.ms";
 const BATCH_LIMIT: &str = "max.message.bytes";
@@ -125,7 +126,7 @@ pub(super) struct DescribedSetting {
 /// Returns the settings of a topic, by name.
 pub(super) fn describe(settings: TopicSettings, retention_ms: u64, majority: usize) -> Vec<DescribedSetting> {
     let mut given = settings.values;
-    if retention_ms > 0 {
+    if retention_ms != DEFAULT_RETENTION_MS {
         given.insert(RETENTION.to_owned(), retention_text(retention_ms));
     }
     let listed = HARMLESS.iter().filter_map(|(name, accepted)| match accepted {
@@ -136,8 +137,7 @@ pub(super) fn describe(settings: TopicSettings, retention_ms: u64, majority: usi
         ("flush.messages", "1".to_owned()),
         (BATCH_LIMIT, BATCH_BYTES_MAX.to_string()),
         (MIN_IN_SYNC, majority.to_string()),
-        // The log may overwrite a record of any age.
-        (RETENTION, "0".to_owned()),
+        (RETENTION, WEEK_MS.to_string()),
     ]);
     let defaults = defaults.filter(|(name, _)| !given.contains_key(*name));
     let mut all = Vec::from_iter(defaults.map(|(name, value)| DescribedSetting {
@@ -188,7 +188,8 @@ mod tests {
         let for_ever = vec![(RETENTION.to_owned(), Some(FOR_EVER_MS.to_string()))];
         assert_eq!(check([(RETENTION, Some("-1"))].into_iter(), 2), Ok(for_ever));
         assert_eq!(described(FOR_EVER_MS), Some(("-1".to_owned(), false)));
-        assert_eq!(described(0), Some(("0".to_owned(), true)));
+        assert_eq!(described(0), Some(("0".to_owned(), false)));
+        assert_eq!(described(DEFAULT_RETENTION_MS), Some(("604800000".to_owned(), true)));
     }
 
     #[test]

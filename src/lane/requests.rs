@@ -321,8 +321,8 @@ fn dispatch<P: Platform>(
         Request::Declare { request, streams, .. } => shard.on_declare(cx, client, request, streams),
         Request::Idle { request, stamp, .. } => shard.on_idle(cx, client, request, stamp),
         Request::Relay { request, message, .. } => {
-            let survey = peers.relay.post(shards, at, cx, message);
-            cx.clients.reply_with_body(client, request, bytemuck::bytes_of(&survey));
+            let answer = peers.relay.post(shards, at, cx, message);
+            cx.clients.reply_with_body(client, request, &answer);
         }
         Request::Inbox { request, .. } => peers.relay.await_messages(&mut cx.clients, client, request),
         Request::Subscribe { request, .. } => shard.subscribe(cx, client, request, false),

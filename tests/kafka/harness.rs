@@ -28,11 +28,12 @@ pub(crate) const HIGHEST_TIMESTAMP: i64 = -3;
 pub(crate) const EARLIEST: i64 = -2;
 pub(crate) const LATEST: i64 = -1;
 
-/// Declares the topics `orders` and `quiet`, with one partition each.
+/// Declares the topics `orders` and `quiet`, with one partition each. The log may overwrite their records.
 pub(crate) fn declare_topics(config: &mut Config) {
     relax_timeouts(config);
     config.kafka.initial_rebalance_delay_ms = Some(0);
-    let topic = |name: &str| (name.to_owned(), TopicConfig { partitions: 1, ..TopicConfig::default() });
+    let topic =
+        |name: &str| (name.to_owned(), TopicConfig { partitions: 1, retention_ms: 0, ..TopicConfig::default() });
     config.kafka.topics.extend(["orders", "quiet"].map(topic));
 }
 
@@ -113,12 +114,17 @@ pub(crate) fn value(sequence: i32, len_bytes: usize) -> Bytes {
 
 /// Encodes a batch of an idempotent producer. The timestamp of a record is ten times its sequence number.
 pub(crate) fn batch(sequences: std::ops::Range<i32>, len_bytes: usize) -> Bytes {
+    batch_of(7, sequences, len_bytes)
+}
+
+/// Like [`batch`], for the producer with this id.
+pub(crate) fn batch_of(producer_id: i64, sequences: std::ops::Range<i32>, len_bytes: usize) -> Bytes {
     let record = |sequence: i32| Record {
         transactional: false,
         control: false,
         delete_horizon: false,
         partition_leader_epoch: -1,
-        producer_id: 7,
+        producer_id,
         producer_epoch: 0,
         timestamp_type: TimestampType::Creation,
         offset: sequence.into(),

@@ -7,7 +7,7 @@ use crate::harness::*;
 
 /// Waits until the cluster has exactly these problems of Kafka, each with its nodes. Returns the lines for people.
 #[track_caller]
-fn await_problems(cluster: &Cluster, expected: &[(&str, &[u32])]) -> String {
+pub(crate) fn await_problems(cluster: &Cluster, expected: &[(&str, &[u32])]) -> String {
     let expected = Vec::from_iter(expected.iter().map(|(name, nodes)| (*name, nodes.to_vec())));
     wait_for(cluster, &format!("the problems are {expected:?}"), || {
         let mut client = Client::connect(cluster.client_options()).ok()?;

@@ -16,6 +16,7 @@ mod metadata;
 mod proxy;
 mod records;
 mod roles;
+mod share;
 mod space;
 mod streams;
 #[path = "../support/mod.rs"]

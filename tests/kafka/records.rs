@@ -32,6 +32,26 @@ fn offsets_and_producers_survive_the_leader_and_a_restart() {
 }
 
 #[test]
+fn batch_of_a_forgotten_producer_is_refused_and_a_new_producer_is_not() {
+    let mut cluster = start(&shape(1));
+    let mut client = leader(&cluster, "orders");
+    let request = InitProducerIdRequest::default().with_transactional_id(None);
+    let ids = Vec::from_iter((0..1400).map(|_| client.call(4, &request).producer_id.0));
+    // All batches have the same timestamp. A snapshot follows the batch that displaces the first producer.
+    for id in &ids {
+        client.produce("orders", batch_of(*id, 0..1, 8)).unwrap();
+    }
+    for _ in 0..2 {
+        let repeated = retry(&cluster, |it| it.produce("orders", batch_of(ids[0], 0..1, 8)));
+        assert_eq!(repeated, Err(ResponseError::PolicyViolation));
+        assert_eq!(retry(&cluster, |it| it.offset("orders", LATEST)), Ok(1400));
+        restart(&mut cluster);
+    }
+    let new = leader(&cluster, "orders").call(4, &request).producer_id.0;
+    assert_eq!(retry(&cluster, |it| it.produce("orders", batch_of(new, 0..1, 8))), Ok(1400));
+}
+
+#[test]
 fn only_acks_1_is_answered_without_a_quorum() {
     // The leader must outlast the pause of its followers.
     let tune = |config: &mut Config| {

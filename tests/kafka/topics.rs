@@ -141,7 +141,7 @@ fn every_node_changes_topics_and_shows_the_change() {
     for node in cluster.ids() {
         let mut client = Connection::open(&cluster, node);
         assert_eq!(client.create_topic("a", 1, PLAIN), Ok(()));
-        assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "0");
+        assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "604800000");
         assert_eq!(client.alter("a", "retention.ms", Some("-1")), Ok(()));
         assert_eq!(setting(&mut client, "a", "retention.ms").unwrap(), "-1");
         assert_eq!(client.alter("a", "retention.ms", Some("5000")), Ok(()));
@@ -269,18 +269,29 @@ fn mended_file_of_the_controller_ends_no_retention_of_a_client() {
 }
 
 #[test]
-fn missing_retention_in_the_file_ends_only_a_retention_from_the_file() {
+fn missing_retention_in_the_file_changes_no_retention() {
     let mut cluster = create(&shape(1));
     declare_retention(&mut cluster, "orders", 7000);
+    declare_retention(&mut cluster, "quiet", MARKED_MS + (1 << 56));
     restart(&mut cluster);
     leader(&cluster, "quiet");
-    retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "5000"))).unwrap();
-    let declared = TopicConfig { partitions: 1, ..TopicConfig::default() };
-    cluster.reconfigure(NodeId(1), |it| drop(it.kafka.topics.insert("kept".to_owned(), declared))).unwrap();
+    for (topic, retention) in [("kept", "5000"), ("overwritten", "0")] {
+        retry(&cluster, |it| it.create_topic(topic, 1, ("retention.ms", retention))).unwrap();
+    }
+    for topic in ["kept", "orders", "overwritten"] {
+        let declared = TopicConfig { partitions: 1, ..TopicConfig::default() };
+        cluster.reconfigure(NodeId(1), |it| drop(it.kafka.topics.insert(topic.to_owned(), declared))).unwrap();
+    }
+    declare_retention(&mut cluster, "quiet", MARKED_MS);
+    restart(&mut cluster);
+    // The gateway stores retentions in the order of the topics' names, so it has then passed the other topics.
+    await_marked_retention(&cluster);
+    for (topic, retention) in [("kept", "5000"), ("orders", "7000"), ("overwritten", "0")] {
+        assert_eq!(retry(&cluster, |it| setting(it, topic, "retention.ms")).unwrap(), retention);
+    }
     declare_retention(&mut cluster, "orders", 0);
     restart(&mut cluster);
-    wait_for(&cluster, "the file counts", || (retention_of_orders(&cluster) == 0).then_some(()));
-    assert_eq!(retry(&cluster, |it| setting(it, "kept", "retention.ms")).unwrap(), "5000");
+    wait_for(&cluster, "a stated 0 counts", || (retention_of_orders(&cluster) == 0).then_some(()));
 }
 
 /// The catalog has such a topic in the same form as a client's topic of release 0.1.2.

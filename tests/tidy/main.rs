@@ -186,7 +186,7 @@ const BANNED: &[(&str, &[&str])] = &[
             "src/bin/",
             "src/doctor/",
             "src/logging/mod.rs",
-            "src/kafka/mod.rs",
+            "src/kafka/clock.rs",
             "src/node/",
             "examples/",
             "tests/",

@@ -83,10 +83,10 @@ impl Comparison<'_> {
     }
 
     /// Returns the latencies at the steady rate, with the throughput at full load.
-    fn produce(&self, broker: &str, directory: &Path) -> Result<RunStats, String> {
+    fn produce(&self, broker: &str, retention_ms: &str, directory: &Path) -> Result<RunStats, String> {
         let &Arguments { seconds, warm_up, rate, .. } = self.arguments;
         let mut command = self.java(&format!("{SOURCES}/Load.java"));
-        command.arg(broker).args([warm_up, seconds, rate].map(|number| number.to_string()));
+        command.arg(broker).args([warm_up, seconds, rate].map(|number| number.to_string())).arg(retention_ms);
         let patience = PATIENCE + Duration::from_secs(warm_up + 2 * seconds);
         let report = Process::start(&mut command, "producer", directory)?.report(patience)?;
         let both = RunStats::from_json(&report[0]).zip(RunStats::from_json(&report[1]));
@@ -101,7 +101,9 @@ impl Comparison<'_> {
             cluster.start_all().and_then(|()| cluster.await_leaders()).map(|leaders| (cluster, leaders[0]))
         };
         let (cluster, leader) = start().map_err(|error| error.to_string())?;
-        self.produce(&cluster.config(leader).kafka.listen.expect("each node has a gateway").to_string(), directory)
+        let broker = cluster.config(leader).kafka.listen.expect("each node has a gateway");
+        // The load is longer than the log.
+        self.produce(&broker.to_string(), "0", directory)
     }
 
     fn measure_kafka(&self, directory: &Path) -> Result<RunStats, String> {
@@ -126,7 +128,7 @@ impl Comparison<'_> {
             Process::start(self.java("kafka.Kafka").arg(&path), &name, directory)
         };
         let mut processes = (0..3).map(start).collect::<Result<Vec<_>, _>>()?;
-        let stats = self.produce(&brokers[0].to_string(), directory);
+        let stats = self.produce(&brokers[0].to_string(), "604800000", directory);
         processes.iter_mut().try_for_each(Process::check_running).and(stats)
     }
 }

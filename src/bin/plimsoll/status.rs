@@ -45,6 +45,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         print_line(&format!("\n{}", as_table(&overview, shards.clone().map(ShardId))));
         if arguments.shard.is_none() {
             print_line(&format!("\n{}", crate::charter::describe(&overview, shards)));
+            let topics = overview.topics_without_retention().join(", ");
+            if !topics.is_empty() {
+                print_line(&format!(
+                    "Kafka topics with retention.ms=0, which the log may overwrite at any time: {topics}"
+                ));
+            }
             let way_back = overview.way_back();
             print_line(&format!("\nrelease: {}", describe_releases(&overview)));
             print_line(&format!("level: {}\nway back: {way_back}", way_back.level));
@@ -103,6 +109,7 @@ fn as_json(overview: &Overview, shards: usize) -> String {
             "earlier_nodes": ids(way_back.earlier_nodes), "earlier_engines": ids(way_back.earlier_engines),
         },
         "has_bundles": overview.has_bundles(),
+        "topics_without_retention": overview.topics_without_retention(),
         "verdict": overview.to_string(),
         "is_well": overview.is_well(),
         "is_served": overview.unserved().is_empty(),

@@ -155,7 +155,7 @@ impl KafkaSession<'_> {
         }
         match body {
             RequestBody::Produce(_) => unreachable!("`begin` handles it"),
-            RequestBody::InitProducerId(request) => respond!(produce::init_producer_id(&request)),
+            RequestBody::InitProducerId(request) => respond!(produce::init_producer_id(broker, &request)),
             RequestBody::Fetch(request) => {
                 respond!(fetch::fetch(broker, &self.fetch, &self.gaps, &request, version).await)
             }

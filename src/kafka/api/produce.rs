@@ -21,6 +21,8 @@ use crate::kafka::broker::Broker;
 use crate::kafka::codec::batch::{ProducerSequence, RecordBatch};
 use crate::kafka::codec::encode_response;
 use crate::kafka::store::partition::{PartitionLeader, ProducedBatch};
+use crate::kafka::store::producers::FORGOTTEN_PRODUCER;
+use crate::kafka::store::share::SHARE_FULL;
 use crate::kafka::{KafkaResult, random_id, settings, wall_clock_ms};
 use crate::types::{Access, Acks};
 
@@ -29,6 +31,12 @@ pub(super) const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalId
 
 /// Kafka's `message.timestamp.after.max.ms`. One later timestamp would make all searches before it read the whole log.
 const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
+
+const SHARE_ADVICE: &str = "the topic has filled its share of the log; set retention.ms on the topic, or raise \
+                            log.capacity_mib";
+
+const FORGOTTEN_ADVICE: &str = "the partition has forgotten this producer, and may have the batch already; check that, \
+                                and continue with later timestamps or with a new producer";
 
 /// Batches that a connection remembers as unsettled.
 const UNSETTLED_MAX: usize = 1024;
@@ -115,7 +123,7 @@ pub(super) async fn begin<'a>(
         topics.push((topic.name, batches));
     }
     async move {
-        let (mut response, metrics) = (ProduceResponse::default(), &broker.options.metrics);
+        let mut response = ProduceResponse::default();
         for (name, batches) in topics {
             let mut topic = TopicProduceResponse::default().with_name(name);
             for PendingBatch { partition, sequence, queued } in batches {
@@ -124,8 +132,7 @@ pub(super) async fn begin<'a>(
                 if let Some(sequence) = sequence.filter(|_| !offset.is_err_and(|error| error.is_retriable())) {
                     unsettled.borrow_mut().settle(&topic.name, partition, sequence);
                 }
-                let counter = if offset.is_ok() { &metrics.accepted_batches } else { &metrics.failed_batches };
-                counter.fetch_add(1, Ordering::Relaxed);
+                note_result(broker, &topic.name, offset);
                 // Only a closed connection makes a producer without responses look for the leader.
                 if let (0, Err(error)) = (request.acks, offset) {
                     return Err(format!("records with acks=0 for partition {partition} were rejected: {error}"));
@@ -191,6 +198,25 @@ async fn await_offset(
     }
 }
 
+/// Counts a batch, and logs the advice on its refusal. Some clients show their program only the code of an error.
+fn note_result(broker: &Broker, topic: &str, offset: KafkaResult<i64>) {
+    let metrics = &broker.options.metrics;
+    let counter = if offset.is_ok() { &metrics.accepted_batches } else { &metrics.failed_batches };
+    counter.fetch_add(1, Ordering::Relaxed);
+    if let Some(advice) = offset.err().and_then(advice_on_refusal) {
+        broker.warn(format_args!("refused a batch for the Kafka topic {topic}: {advice}"));
+    }
+}
+
+/// Explains the refusals that clients get as `PolicyViolation`.
+fn advice_on_refusal(error: ResponseError) -> Option<&'static str> {
+    match error {
+        SHARE_FULL => Some(SHARE_ADVICE),
+        FORGOTTEN_PRODUCER => Some(FORGOTTEN_ADVICE),
+        _ => None,
+    }
+}
+
 fn partition_response(index: i32, offset: KafkaResult<i64>) -> PartitionProduceResponse {
     let message = match offset {
         Err(ResponseError::InvalidTopicException) => Some("only the engine writes this topic; choose another"),
@@ -200,8 +226,11 @@ fn partition_response(index: i32, offset: KafkaResult<i64>) -> PartitionProduceR
             "the batch is damaged, does not match its header, or is compressed in a way that Java clients cannot \
              read, such as LZ4 with linked blocks",
         ),
-        _ => None,
+        _ => offset.err().and_then(advice_on_refusal),
     };
+    // After `UnknownProducerId`, Java's producer would send the same records again and again, and librdkafka would end.
+    let offset =
+        offset.map_err(|error| if error == FORGOTTEN_PRODUCER { ResponseError::PolicyViolation } else { error });
     PartitionProduceResponse::default()
         .with_index(index)
         .with_error_code(error_code(&offset))
@@ -209,10 +238,10 @@ fn partition_response(index: i32, offset: KafkaResult<i64>) -> PartitionProduceR
         .with_base_offset(offset.unwrap_or(-1))
 }
 
-/// Returns a random id, for which the nodes need no agreement.
-pub(super) fn init_producer_id(request: &InitProducerIdRequest) -> InitProducerIdResponse {
+pub(super) fn init_producer_id(broker: &Broker, request: &InitProducerIdRequest) -> InitProducerIdResponse {
+    let id = broker.producer_ids.next(broker.options.node, wall_clock_ms(), random_id());
     match request.transactional_id {
         Some(_) => InitProducerIdResponse::default().with_error_code(NO_TRANSACTIONS.code()),
-        None => InitProducerIdResponse::default().with_producer_id(((random_id() >> 1) as i64).into()),
+        None => InitProducerIdResponse::default().with_producer_id(id.into()),
     }
 }

@@ -6,6 +6,7 @@ use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::kafka::DEFAULT_RETENTION_MS;
 use crate::kafka::broker::Broker;
 use crate::kafka::settings::{self, RETENTION, SettingChange};
 use crate::kafka::store::catalog::{
@@ -40,7 +41,7 @@ pub(in crate::kafka) enum TopicAction {
     Grow {
         partitions: u32,
     },
-    /// With `replaces_all`, settings that are not named return to their defaults.
+    /// With `replaces_all`, settings that are not named return to their defaults, unless that shortens the retention.
     Configure {
         settings: Vec<SettingChange>,
         replaces_all: bool,
@@ -129,7 +130,7 @@ impl<'a> Controller<'a> {
             TopicAction::Delete { id } => self.delete(name, &existing?, id),
             TopicAction::Lengthen { retention_ms } => {
                 let topic = existing?;
-                let is_replaced = self.broker.catalog.settings(name).replaced_retention_ms.is_some();
+                let is_replaced = self.broker.catalog.replaced_retention_ms(name, &topic).is_some();
                 let is_due = retention_ms > topic.retention_ms && !is_replaced;
                 Ok(Vec::from_iter(is_due.then(|| set_topic(name, Topic { retention_ms, ..topic }))))
             }
@@ -192,7 +193,11 @@ impl<'a> Controller<'a> {
         self.deletions.check_name(name)?;
         let is_stream = !declared.streams.is_empty();
         let shards = if is_stream { declared.streams.clone() } else { self.free_shards(declared.partitions)? };
-        Ok(vec![set_topic(name, Topic { shards, is_stream, retention_ms: declared.retention_ms })])
+        let topic = Topic { shards, is_stream, retention_ms: declared.stated_retention_ms().unwrap_or(0) };
+        if is_stream || declared.stated_retention_ms().is_some() {
+            return Ok(vec![set_topic(name, topic)]);
+        }
+        self.configure(name, topic, Vec::new(), true)
     }
 
     fn create(
@@ -209,7 +214,7 @@ impl<'a> Controller<'a> {
         }
         self.deletions.check_name(name)?;
         let shards = self.free_shards(partitions)?;
-        self.configure(name, Topic { shards, is_stream: false, retention_ms: 0 }, settings, false)
+        self.configure(name, Topic { shards, is_stream: false, retention_ms: 0 }, settings, true)
     }
 
     fn grow(&self, name: &str, mut topic: Topic, partitions: u32) -> Result<Vec<CatalogChange>, ExplainedError> {
@@ -239,23 +244,24 @@ impl<'a> Controller<'a> {
     ) -> Result<Vec<CatalogChange>, ExplainedError> {
         let catalog = &self.broker.catalog;
         let (before, retention_before) = (catalog.settings(name), catalog.retention_ms(name, &topic));
-        let declared_ms = catalog.declared.get(name).map(|declared| declared.retention_ms);
+        let stated_ms = catalog.stated_retention_ms(name);
+        let default_ms = stated_ms.unwrap_or(if topic.is_stream { 0 } else { DEFAULT_RETENTION_MS });
         let mut after = if replaces_all { TopicSettings::default() } else { before.clone() };
         let sets_retention = replaces_all || changes.iter().any(|(key, _)| key == RETENTION);
         if replaces_all {
-            topic.retention_ms = declared_ms.unwrap_or(0);
+            topic.retention_ms = default_ms.max(retention_before);
         }
         for (key, value) in changes {
             match (key.as_str(), value) {
-                (RETENTION, value) => {
-                    topic.retention_ms = value.and_then(|it| it.parse().ok()).or(declared_ms).unwrap_or(0)
-                }
+                (RETENTION, None) if replaces_all => {}
+                (RETENTION, value) => topic.retention_ms = value.and_then(|it| it.parse().ok()).unwrap_or(default_ms),
                 (_, Some(value)) => drop(after.values.insert(key, value)),
                 (_, None) => drop(after.values.remove(&key)),
             }
         }
         if self.broker.options.watermarks.is_some()
-            && topic.retention_ms > retention_before.max(declared_ms.unwrap_or(0))
+            && topic.retention_ms != default_ms
+            && topic.retention_ms > retention_before.max(stated_ms.unwrap_or(0))
         {
             let what = format!(
                 "{RETENTION}={} could fill the engine's log; remove it, or declare the topic in kafka.topics",
@@ -264,10 +270,10 @@ impl<'a> Controller<'a> {
             return Err((ResponseError::InvalidConfig, what));
         }
         if sets_retention {
-            after.replaced_retention_ms = match declared_ms {
-                Some(declared_ms) => self.replaced_ms(declared_ms, topic.retention_ms),
-                // As a client's setting, the retention outlasts a later declaration that has none.
-                None => (topic.retention_ms > 0).then_some(0),
+            after.replaced_retention_ms = if catalog.declared.contains_key(name) {
+                self.replaced_ms(stated_ms.unwrap_or(0), topic.retention_ms)
+            } else {
+                (topic.retention_ms > 0).then_some(0)
             };
         }
         let mut changes = vec![set_topic(name, topic)];

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, Notify, mpsc, oneshot};
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
@@ -26,7 +26,7 @@ use super::store::catalog::{Catalog, ExplainedError};
 use super::store::journal::{RETRY_PAUSE, encode};
 use super::store::ring::{LaneRing, ShardClient};
 use super::{GatewayOptions, KafkaResult, random_id};
-use crate::types::{Index, NodeId, ShardId};
+use crate::types::{ClusterLevel, Index, NodeId, ShardId};
 use crate::wire::client::{GatewayReport, relayed_messages};
 
 const BEAT_PERIOD: Duration = Duration::from_millis(200);
@@ -73,6 +73,8 @@ pub(super) struct GatewayCluster {
     was_current: Cell<bool>,
     /// An instant before which this node's copy of the catalog has all changes.
     current_at: Cell<Option<Instant>>,
+    /// Whether that copy has been current once. Until then it may lack the raised offsets of a restore.
+    has_read: watch::Sender<bool>,
     /// The leader's last answer to a request for the index, and when this gateway has asked. Locked while it asks.
     confirmed: Mutex<Option<(Index, Instant)>>,
     stalls: Cell<StallWatch>,
@@ -102,32 +104,39 @@ impl GatewayCluster {
             other_lanes: lanes.map(|lane| ShardClient::new(rings, ShardId(lane))).collect(),
             was_current: Cell::new(false),
             current_at: Cell::default(),
+            has_read: watch::Sender::default(),
             confirmed: Mutex::default(),
             stalls: Cell::new(StallWatch::new(Instant::now())),
             controller: RefCell::default(),
             awaited: RefCell::default(),
             served: RefCell::default(),
         });
-        spawn_local(Rc::clone(&cluster).send_beats(SharedSettings::of(options)));
+        let [last, own] = [ClusterLevel::Last, ClusterLevel::Own].map(|level| SharedSettings::of(options, level));
+        spawn_local(Rc::clone(&cluster).send_beats(last, own));
         spawn_local(Rc::clone(&cluster).receive());
-        // The report on the catalog waits for this.
+        // The partitions and the report on the catalog wait for this.
         let reading = Rc::clone(&cluster);
         spawn_local(async move { reading.await_catalog_of(Instant::now()).await });
         cluster
     }
 
-    /// Sends beats, and reports the gateway's health to the catalog's lane, until the lanes end.
-    async fn send_beats(self: Rc<GatewayCluster>, settings: SharedSettings) {
+    /// Sends beats, and reports the gateway's health to the catalog's lane, until the lanes end. Takes the settings
+    /// for both levels.
+    async fn send_beats(self: Rc<GatewayCluster>, last: SharedSettings, own: SharedSettings) {
         let mut reported = GatewayReport::default();
         while self.survey().await.is_ok() {
             self.stalls.update(|stalls| stalls.after_beat(Instant::now()));
+            let is_at_last_level = self.catalog.level.get() == ClusterLevel::Last;
+            let settings = if is_at_last_level { last } else { own };
             let beat = self.view.borrow().own_beat(self.catalog.applied());
             self.send(&GatewayMessage::Beat(beat)).await;
-            self.send(&GatewayMessage::Settings(settings)).await;
+            // A controller of release 0.1.3 ends a retention once all members state files without its key.
+            if !is_at_last_level || self.has_read_catalog() && !self.catalog.has_unstated_retention() {
+                self.send(&GatewayMessage::Settings(settings)).await;
+            }
             let mut report = self.view.borrow().compare_settings(settings, Instant::now());
             report.catalog_permille = self.catalog.used_permille();
-            let is_read = self.current_at.get().is_some();
-            if is_read && self.catalog.has_partition_below(settings.first_shard) {
+            if self.has_read_catalog() && self.catalog.has_partition_below(settings.first_shard) {
                 report.other_shards.insert(self.node);
             }
             if report != reported {
@@ -148,6 +157,7 @@ impl GatewayCluster {
             survey.behind = survey.behind.union(lane.relay(&[]).await?.behind);
         }
         self.view.borrow_mut().note_survey(survey, Instant::now());
+        self.catalog.level.set(self.view.borrow().level());
         Ok(())
     }
 
@@ -209,6 +219,15 @@ impl GatewayCluster {
         }
     }
 
+    pub(super) fn has_read_catalog(&self) -> bool {
+        *self.has_read.borrow()
+    }
+
+    /// Waits until this node's copy of the catalog has been current once.
+    pub(super) async fn await_first_read(&self) {
+        let _ = self.has_read.subscribe().wait_for(|has_read| *has_read).await;
+    }
+
     /// Returns whether this gateway has stood still a moment ago. Requests that it reads now may be old.
     pub(super) fn has_stalled(&self) -> bool {
         self.stalls.get().has_stalled(Instant::now())
@@ -218,11 +237,11 @@ impl GatewayCluster {
         loop {
             let is_controller = self.controller.borrow().is_some();
             if is_controller && self.catalog.journal.shard.confirm_leadership().await.is_ok() {
-                return;
+                break;
             }
             if let Some(index) = self.current_catalog_index().await {
                 tokio::select! {
-                    () = self.catalog.await_applied(index) => return,
+                    () = self.catalog.await_applied(index) => break,
                     // Another leader may have replaced the entry.
                     () = sleep(self.hold / 2) => {}
                 }
@@ -230,6 +249,7 @@ impl GatewayCluster {
                 sleep(RETRY_PAUSE).await;
             }
         }
+        self.has_read.send_replace(true);
     }
 
     /// Returns an index that covers all changes of the catalog so far, if another node leads and has said so.

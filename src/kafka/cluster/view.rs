@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::kafka::GatewayOptions;
 use crate::kafka::store::journal::encode;
-use crate::types::{Index, NodeId, NodeSet, ShardId, Term, crc32c};
+use crate::kafka::{DEFAULT_RETENTION_MS, GatewayOptions, TopicConfig};
+use crate::types::{ClusterLevel, Index, NodeId, NodeSet, ShardId, Term, crc32c};
 use crate::wire::client::{GatewayReport, PeerSurvey};
 
 /// Shortest silence after which a node counts as down. Two election timeouts replace it if they are longer.
@@ -36,8 +36,13 @@ pub(super) struct SharedSettings {
 }
 
 impl SharedSettings {
-    pub(super) fn of(options: &GatewayOptions) -> SharedSettings {
-        let topics = options.topics.iter().map(|(name, it)| (name, it.partitions, &it.streams, it.retention_ms));
+    pub(super) fn of(options: &GatewayOptions, level: ClusterLevel) -> SharedSettings {
+        // Release 0.1.3 takes a missing retention for 0, so a stated 0 needs another number.
+        let retention = |topic: &TopicConfig| match topic.stated_retention_ms() {
+            Some(0) if level > ClusterLevel::Last => DEFAULT_RETENTION_MS,
+            stated_ms => stated_ms.unwrap_or(0),
+        };
+        let topics = options.topics.iter().map(|(name, it)| (name, it.partitions, &it.streams, retention(it)));
         let delay_ms = options.initial_rebalance_delay.as_millis() as u64;
         let others = (Vec::from_iter(topics), options.auto_create_topics, options.default_partitions, delay_ms);
         SharedSettings { first_shard: options.shards.start, checksum: crc32c(&encode(&others)) }
@@ -135,14 +140,14 @@ impl ClusterView {
 
     /// Returns whether all other members run with these settings.
     pub(in crate::kafka) fn has_equal_settings(&self, options: &GatewayOptions, now: Instant) -> bool {
-        let own = SharedSettings::of(options);
+        let own = SharedSettings::of(options, self.level());
         let agrees = |peer| self.settings.get(&peer).is_some_and(|(it, at)| *it == own && now < *at + self.silence);
         !self.members().is_empty() && self.members().without(self.node).iter().all(agrees)
     }
 
     /// Returns the running members that have stated other settings.
     pub(in crate::kafka) fn with_other_settings(&self, options: &GatewayOptions, now: Instant) -> NodeSet {
-        self.compare_settings(SharedSettings::of(options), now).other_settings
+        self.compare_settings(SharedSettings::of(options, self.level()), now).other_settings
     }
 
     /// Returns a report with the running members whose settings differ from `own`.
@@ -169,6 +174,10 @@ impl ClusterView {
     /// Returns all nodes that receive the log. Empty on a node that has joined and received nothing yet.
     pub(in crate::kafka) fn members(&self) -> NodeSet {
         self.survey.members
+    }
+
+    pub(super) fn level(&self) -> ClusterLevel {
+        ClusterLevel::from_number(self.survey.level)
     }
 
     pub(in crate::kafka) fn voters(&self) -> NodeSet {

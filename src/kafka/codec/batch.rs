@@ -46,6 +46,8 @@ pub(in crate::kafka) struct ProducerSequence {
     pub(in crate::kafka) epoch: i16,
     pub(in crate::kafka) first: i32,
     pub(in crate::kafka) last: i32,
+    /// The timestamp of the first record. A repetition of the batch has the same.
+    pub(in crate::kafka) timestamp: i64,
 }
 
 impl ProducerSequence {
@@ -141,7 +143,7 @@ impl<'a> RecordBatch<'a> {
     pub(in crate::kafka) fn sequence(self) -> Option<ProducerSequence> {
         let (producer, epoch, first) = (self.at(43).get_i64(), self.at(51).get_i16(), self.at(53).get_i32());
         let last = first.wrapping_add(self.at(23).get_i32()) & i32::MAX;
-        (producer >= 0).then_some(ProducerSequence { producer, epoch, first, last })
+        (producer >= 0).then_some(ProducerSequence { producer, epoch, first, last, timestamp: self.base_timestamp() })
     }
 
     fn with_records<T>(self, buffer: &mut RecordBuffer, read: impl FnOnce(&[u8]) -> T) -> KafkaResult<T> {

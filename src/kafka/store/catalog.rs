@@ -2,7 +2,7 @@
 //!
 //! The gateway of that shard's leader changes the map. The others follow its records, because they need the topics.
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
@@ -19,8 +19,8 @@ use tokio::time::sleep;
 use super::catalog_state::{CatalogState, concerns_topic, needs_version_2};
 use super::journal::{BODY_BYTES_MAX, Journal, JournalState as _, JournalWriter, RETRY_PAUSE, encode};
 use super::queue::{QueueBudget, WriteQueue};
-use crate::kafka::{GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig, random_id};
-use crate::types::{Acks, Index, ShardId, Term, crc32c};
+use crate::kafka::{DEFAULT_RETENTION_MS, GatewayMetrics, GatewayOptions, KafkaResult, TopicConfig, random_id};
+use crate::types::{Acks, ClusterLevel, Index, ShardId, Term, crc32c};
 
 /// Largest encoded size of all keys and values. A snapshot of them, with their number, is one record.
 const CATALOG_BYTES_MAX: usize = BODY_BYTES_MAX - 8;
@@ -69,18 +69,14 @@ pub(in crate::kafka) enum CatalogValue {
 pub(in crate::kafka) struct TopicSettings {
     /// All settings by name, except the retention.
     pub(in crate::kafka) values: BTreeMap<String, String>,
-    /// The retention in `kafka.topics` that a client has replaced. Another value there counts again. A topic outside
-    /// the file replaces 0, so that a later declaration without a retention does not end the topic's retention.
+    /// The retention in `kafka.topics` that a client has replaced. Another value there counts again. A missing key
+    /// counts as 0, as it does in release 0.1.3, which would otherwise end the topic's retention.
     pub(in crate::kafka) replaced_retention_ms: Option<u64>,
 }
 
 impl TopicSettings {
     /// Stands for the replaced retention until the files agree on it.
     pub(in crate::kafka) const ANY_RETENTION_MS: u64 = u64::MAX - 1;
-
-    fn replaces(&self, declared_ms: u64) -> bool {
-        self.replaced_retention_ms.is_some_and(|it| it == declared_ms || it == TopicSettings::ANY_RETENTION_MS)
-    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -160,6 +156,9 @@ pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) shards: Range<u32>,
     /// The topics in the node's configuration.
     pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
+    /// The cluster's level, as far as this node knows.
+    pub(in crate::kafka) level: Cell<ClusterLevel>,
+    has_engine: bool,
     state: RefCell<CatalogState>,
     /// An index up to which the copy has all changes.
     applied: watch::Sender<Index>,
@@ -176,6 +175,8 @@ impl Catalog {
             shard_changes: shards.clone().map(|shard| (shard, watch::Sender::default())).collect(),
             shards,
             declared: options.topics.clone(),
+            level: Cell::new(ClusterLevel::Last),
+            has_engine: options.watermarks.is_some(),
             state: RefCell::default(),
             applied: watch::Sender::default(),
             topic_changes: watch::Sender::default(),
@@ -286,10 +287,41 @@ impl Catalog {
 
     /// Returns the retention that this node's file asks for, unless a client has replaced that value.
     pub(in crate::kafka) fn wanted_retention_ms(&self, name: &str, topic: &Topic) -> u64 {
-        // Only a client asks for ever. A declaration without a retention does not end that.
-        let declared = self.declared.get(name).map(|declared| declared.retention_ms);
-        let declared = declared.filter(|declared| *declared > 0 || topic.retention_ms < u64::MAX);
-        declared.filter(|declared| !self.settings(name).replaces(*declared)).unwrap_or(topic.retention_ms)
+        // Only a client asks for ever. A declaration of 0 does not end that.
+        let stated = self.stated_retention_ms(name).filter(|stated| *stated > 0 || topic.retention_ms < u64::MAX);
+        let is_replaced = |stated: u64| {
+            self.replaced_retention_ms(name, topic)
+                .is_some_and(|it| it == stated || it == TopicSettings::ANY_RETENTION_MS)
+        };
+        stated.filter(|stated| !is_replaced(*stated)).unwrap_or(topic.retention_ms)
+    }
+
+    /// Returns the retention that this node's file states for a topic.
+    pub(in crate::kafka) fn stated_retention_ms(&self, name: &str) -> Option<u64> {
+        self.declared.get(name)?.stated_retention_ms()
+    }
+
+    /// Returns the file's value that a client has replaced. No client has chosen the default retention.
+    pub(in crate::kafka) fn replaced_retention_ms(&self, name: &str, topic: &Topic) -> Option<u64> {
+        self.settings(name).replaced_retention_ms.filter(|_| topic.retention_ms != DEFAULT_RETENTION_MS)
+    }
+
+    /// Returns whether a topic has a retention from a file, although this node's file has the topic without the key.
+    pub(in crate::kafka) fn has_unstated_retention(&self) -> bool {
+        let mut unstated = self.declared.keys().filter(|name| self.stated_retention_ms(name).is_none());
+        unstated.any(|name| {
+            let has_retention = self.topic(name).is_some_and(|topic| topic.retention_ms > 0);
+            has_retention && self.settings(name).replaced_retention_ms.is_none()
+        })
+    }
+
+    /// Returns the name of a shard's topic, if that must stay within the [share](super::share) of the log. Beside an
+    /// engine, a topic does not leave the share when a client shortens its default retention.
+    pub(super) fn topic_in_share(&self, shard: ShardId) -> Option<String> {
+        let (name, retention_ms) = self.retention_of(shard)?;
+        let exceeds_file = retention_ms > self.stated_retention_ms(&name).unwrap_or(0);
+        let is_shortened = self.has_engine && exceeds_file && retention_ms < DEFAULT_RETENTION_MS;
+        (retention_ms == DEFAULT_RETENTION_MS || is_shortened).then_some(name)
     }
 
     /// Returns the name and the retention of a shard's topic.
@@ -365,9 +397,10 @@ impl CatalogWriter {
 
     /// Appends the queued changes until the term ends.
     pub(in crate::kafka) async fn run(&self) {
+        let (_, no_pressure) = watch::channel(false);
         tokio::select! {
             () = self.run_appends() => {}
-            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes.subscribe()) => {}
+            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes.subscribe(), no_pressure) => {}
         }
     }
 

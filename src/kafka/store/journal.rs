@@ -27,7 +27,7 @@ use tokio::time::sleep;
 
 use super::queue::{QueuedWrite, WriteQueue};
 use super::ring::{LogEntry, ShardClient};
-use crate::kafka::{KafkaResult, wall_clock_ms};
+use crate::kafka::{KafkaResult, TimeBounds};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::RecordKind;
 use crate::logging::{Level, log};
@@ -54,6 +54,9 @@ const BYTES_PER_SNAPSHOT: usize = 16 << 20;
 const MAGIC: [u8; 7] = *b"kafka\0\0";
 
 const VERSION_BITS: u8 = 0x0f;
+
+/// The first byte of an extension.
+const EXTENSION_VERSION: u8 = 1;
 
 /// The part of a batch that a record holds. Only version 2 has batches that are longer than a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,11 +160,27 @@ impl JournalRecord {
     pub(super) fn decode<T: DeserializeOwned>(&self) -> Option<T> {
         rmp_serde::from_slice(&self.body).ok()
     }
+
+    /// Decodes a body, and the [extension](encode_extension) that may follow its value.
+    pub(super) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(&self) -> Option<(T, Option<E>)> {
+        let mut rest = &self.body[..];
+        let value = rmp_serde::from_read(&mut rest).ok()?;
+        match rest {
+            [] => Some((value, None)),
+            [EXTENSION_VERSION, extension @ ..] => Some((value, Some(rmp_serde::from_slice(extension).ok()?))),
+            _ => None,
+        }
+    }
 }
 
 /// Encodes a value as MessagePack.
 pub(in crate::kafka) fn encode(value: &impl Serialize) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("MessagePack encodes all types of the gateway")
+}
+
+/// Encodes an *extension*: a further value after the state in a snapshot. Release 0.1.3 ignores it.
+pub(super) fn encode_extension(value: &impl Serialize) -> Vec<u8> {
+    [vec![EXTENSION_VERSION], encode(value)].concat()
 }
 
 /// A state that is computed from a journal's records.
@@ -203,6 +222,15 @@ impl Journal {
     /// Waits until this node leads the shard and accepts records.
     pub(in crate::kafka) async fn await_leadership(&self) -> Term {
         self.await_status(|status| status.takes_records).await.term
+    }
+
+    /// Waits until the lane requests a release, or `pressure` does.
+    pub(super) async fn await_release_request(&self, pressure: &watch::Receiver<bool>) {
+        let mut pressure = pressure.clone();
+        tokio::select! {
+            _ = self.await_status(|status| status.release_due) => {}
+            Ok(_) = pressure.wait_for(|is_pressing| *is_pressing) => {}
+        }
     }
 
     async fn await_loss(&self, term: Term) {
@@ -441,16 +469,17 @@ impl JournalWriter {
         Ok(id.index)
     }
 
-    /// Releases entries whenever the lane requests it. Releases none while `retention_ms` returns `None`.
+    /// Releases entries whenever the lane or `pressure` requests it. Releases none while `retention_ms` returns `None`.
     /// `changes` reports that the retention may have changed.
     pub(super) async fn run_releases(
         &self,
         retention_ms: impl Fn() -> Option<u64>,
         mut changes: watch::Receiver<()>,
+        mut pressure: watch::Receiver<bool>,
     ) -> Infallible {
         let (mut released, mut pause) = (Index::ZERO, RETRY_PAUSE);
         loop {
-            self.journal.await_status(|status| status.release_due).await;
+            self.journal.await_release_request(&pressure).await;
             if let Some(searched_ms) = retention_ms()
                 && let Ok(first_needed) = self.first_needed(searched_ms).await
                 // During the search, the shard may have got a topic or a longer retention, and records under it.
@@ -463,8 +492,10 @@ impl JournalWriter {
             // The request lasts if records must be kept, or if a follower is impaired for another reason.
             let period =
                 RELEASE_PERIOD.max(Duration::from_millis(retention_ms().unwrap_or(0) / SEARCHES_PER_RETENTION));
+            let is_pressing = *pressure.borrow_and_update();
             let is_over = tokio::select! {
-                _ = self.journal.await_status(|status| !status.release_due) => true,
+                _ = self.journal.await_status(|status| !status.release_due), if !is_pressing => true,
+                Ok(()) = pressure.changed() => true,
                 Ok(()) = changes.changed() => true,
                 () = sleep(pause) => false,
             };
@@ -487,7 +518,7 @@ impl JournalWriter {
 
     /// Returns the first entry that the state or the retention needs. Writes a snapshot if that makes it a later one.
     async fn first_needed(&self, retention_ms: u64) -> KafkaResult<Index> {
-        let expired_ms = wall_clock_ms().saturating_sub(retention_ms);
+        let expired_ms = TimeBounds::now().expired_ms(retention_ms);
         let aged = self.aged_through(Duration::from_millis(retention_ms)).await?;
         let first_retained = async || match retention_ms {
             0 => Ok(None),

@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! partition, producers   batches of producers: offsets and sequence numbers
+//! forgotten              ids of producers, and the batches that a partition may have forgotten
+//! share                  the part of a log for topics with the default retention
 //! catalog, catalog_state topics, groups and committed offsets
 //! deletions              when the name and the shards of a deleted topic return
 //! alignment              the catalog of a backup
@@ -14,11 +16,13 @@ pub(super) mod alignment;
 pub(super) mod catalog;
 pub(super) mod catalog_state;
 pub(super) mod deletions;
+pub(super) mod forgotten;
 pub(super) mod journal;
 pub(super) mod partition;
-mod producers;
+pub(super) mod producers;
 mod queue;
 pub(super) mod ring;
+pub(super) mod share;
 pub(super) mod stream;
 
 use std::rc::Rc;

@@ -23,11 +23,12 @@ use super::deletions::LeaderDuty;
 use super::journal::{BODY_BYTES_MAX, BatchPart, Journal, JournalHeader, JournalRecord, JournalWriter, RETRY_PAUSE};
 use super::producers::{PartitionState, StagedProducers};
 use super::queue::{QueueBudget, WriteQueue};
+use super::share::LaneShare;
 use super::{FetchedBatches, FoundOffset, OffsetQuery};
 use crate::kafka::codec::batch::{RecordBatch, set_base_offset};
 use crate::kafka::codec::compression::RecordBuffer;
-use crate::kafka::{KafkaResult, wall_clock_ms};
-use crate::types::{Acks, Index, Term};
+use crate::kafka::{KafkaResult, TimeBounds};
+use crate::types::{Acks, ClusterLevel, Index, Term};
 use crate::wire::client::GatewayReport;
 
 /// Time for which the first offset may be outdated in responses.
@@ -43,6 +44,9 @@ pub(in crate::kafka) struct Partition {
     pub(in crate::kafka) journal: Journal,
     catalog: Rc<Catalog>,
     budget: QueueBudget,
+    share: Rc<LaneShare>,
+    /// Whether the topic's share of the log needs the release of expired records.
+    pressure: watch::Sender<bool>,
     leader: watch::Sender<Option<Rc<PartitionLeader>>>,
 }
 
@@ -95,8 +99,20 @@ impl PositionCache {
 }
 
 impl Partition {
-    pub(in crate::kafka) fn new(journal: Journal, catalog: Rc<Catalog>, budget: QueueBudget) -> Partition {
-        Partition { journal, catalog, budget, leader: watch::Sender::new(None) }
+    pub(in crate::kafka) fn new(
+        journal: Journal,
+        catalog: Rc<Catalog>,
+        budget: QueueBudget,
+        share: Rc<LaneShare>,
+    ) -> Partition {
+        Partition {
+            journal,
+            catalog,
+            budget,
+            share,
+            pressure: watch::Sender::default(),
+            leader: watch::Sender::new(None),
+        }
     }
 
     pub(in crate::kafka) fn leader(&self) -> KafkaResult<Rc<PartitionLeader>> {
@@ -130,19 +146,30 @@ impl Partition {
         self.journal.load_snapshot::<PartitionState>().await.map(|state| state.generation)
     }
 
-    /// Tells the lane the topic's retention whenever it changes. The lane reports it with the shard's health.
+    /// Follows the topic's retention and its share of the log. The lane reports both with the shard's health.
     pub(in crate::kafka) async fn report_retention(&self) {
         let shard = &self.journal.shard;
         let (mut changes, mut reported) = (self.catalog.shard_changes(shard.id), GatewayReport::default());
+        let mut measurements = self.share.measurements();
         loop {
             let topic = self.catalog.retention_of(shard.id);
-            let report = topic.map_or_else(GatewayReport::default, |(name, ms)| GatewayReport::of_topic(&name, ms));
+            let mut report = topic.map_or_else(GatewayReport::default, |(name, ms)| GatewayReport::of_topic(&name, ms));
+            let sharing = self.catalog.topic_in_share(shard.id);
+            let is_pressing = sharing.is_some() && measurements.borrow().is_pressing();
+            self.pressure.send_if_modified(|before| std::mem::replace(before, is_pressing) != is_pressing);
+            report.share = match sharing {
+                None => 0,
+                Some(topic) if measurements.borrow().is_full_for(&topic) => GatewayReport::FULL_SHARE,
+                Some(_) => GatewayReport::IN_SHARE,
+            };
             if report != reported {
                 shard.report(&report).await;
                 reported = report;
             }
-            if changes.changed().await.is_err() {
-                return;
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = measurements.changed() => {}
+                else => return,
             }
         }
     }
@@ -166,7 +193,11 @@ impl Partition {
         while self.duty(state.generation) == LeaderDuty::Restart {
             let empty = PartitionState::of_generation(self.generation());
             match writer.restart(&empty.snapshot(true)).await {
-                Ok(()) => state = empty,
+                Ok(()) => {
+                    state = empty;
+                    // The deleted records would count against the share of the shard's next topic.
+                    let _ = writer.release_to_snapshot().await;
+                }
                 Err(ResponseError::KafkaStorageError) => {
                     let _ = writer.release_to_snapshot().await;
                     sleep(RESTART_PAUSE).await;
@@ -196,12 +227,13 @@ impl Partition {
         let mut changes = self.catalog.shard_changes(self.journal.shard.id);
         let retention_changes = changes.clone();
         let run_releases = async {
-            self.journal.await_status(|status| status.release_due).await;
+            let pressure = self.pressure.subscribe();
+            self.journal.await_release_request(&pressure).await;
             current.await;
-            leader.writer.run_releases(|| self.retention_ms(&leader), retention_changes).await
+            leader.writer.run_releases(|| self.retention_ms(&leader), retention_changes, pressure).await
         };
         tokio::select! {
-            () = leader.run_appends(state, &self.catalog) => {}
+            () = leader.run_appends(state, &self.catalog, &self.share) => {}
             _ = leader.track_commits() => {}
             _ = leader.track_start_offset() => {}
             _ = run_releases => {}
@@ -230,25 +262,39 @@ impl PartitionLeader {
         self.queue.push(batch, len_bytes)
     }
 
-    async fn run_appends(&self, mut state: PartitionState, catalog: &Catalog) {
+    fn snapshot(&self, state: &PartitionState, catalog: &Catalog) -> Vec<u8> {
+        let has_version_2 = self.writer.next_header().has_version_2();
+        match catalog.level.get() {
+            ClusterLevel::Last => state.snapshot(has_version_2),
+            ClusterLevel::Own => state.extended_snapshot(has_version_2),
+        }
+    }
+
+    async fn run_appends(&self, mut state: PartitionState, catalog: &Catalog, share: &LaneShare) {
         let writer = &self.writer;
-        while let Some(mut writes) =
-            writer.next_writes(&self.queue, || state.snapshot(writer.next_header().has_version_2())).await
-        {
+        while let Some(mut writes) = writer.next_writes(&self.queue, || self.snapshot(&state, catalog)).await {
             state.follows_deletion = catalog.has_deleted_topic();
             let needs_quorum = writes.iter().any(|write| write.content.acks == Acks::Quorum);
+            let len_bytes: usize = writes.iter().map(|write| write.content.bytes.len()).sum();
+            let room = share.admit(writer.journal.shard.id, len_bytes as u64).await;
+            let now_ms = TimeBounds::now().latest_ms;
             let (mut header, mut staged) = (writer.next_header(), StagedProducers::default());
             let (mut body, mut offsets) = (Vec::new(), Vec::new());
             for produced in writes.iter_mut().map(|write| &mut write.content) {
                 let offset = header.end_offset;
                 set_base_offset(&mut produced.bytes, offset);
                 let batch = RecordBatch::beginning_of(&produced.bytes).expect("the batch was checked");
-                let earlier =
-                    batch.sequence().map_or(Ok(None), |it| state.stage(&mut staged, it, produced.is_behind, offset));
+                let checked =
+                    batch.sequence().map_or(Ok(None), |it| state.check(&staged, it, produced.is_behind, now_ms));
+                // A duplicate needs no room.
+                let earlier = if matches!(checked, Ok(Some(_))) { checked } else { room.and(checked) };
                 if earlier == Ok(None) {
+                    if let Some(sequence) = batch.sequence() {
+                        state.stage(&mut staged, sequence, offset);
+                    }
                     header.end_offset = batch.end_offset();
                     header.timestamp_max = header.timestamp_max.max(produced.timestamp_max);
-                    header.appended_ms = header.appended_ms.max(wall_clock_ms());
+                    header.appended_ms = header.appended_ms.max(now_ms);
                     body.push(batch.bytes());
                 }
                 offsets.push(earlier.map(|earlier| earlier.unwrap_or(offset)));
@@ -256,11 +302,13 @@ impl PartitionLeader {
             // Even an empty record is appended. Its commit proves that the originals of duplicates are committed, and
             // that no other leader has received the batches that seem to be missing.
             let appended = match body[..] {
+                // Producers that keep sending must not fill the log beyond the share with empty records.
+                [] if room.is_err() && offsets.iter().all(Result::is_err) => writer.confirm().await,
                 [batch] if batch.len() > BODY_BYTES_MAX => self.append_in_parts(header, batch, needs_quorum).await,
                 _ => self.append(header, &body, needs_quorum).await,
             };
             if appended.is_ok() {
-                state.extend(staged);
+                state.extend(staged, header.appended_ms);
             }
             for (write, offset) in writes.into_iter().zip(offsets) {
                 let _ = write.reply.send(appended.and(offset));

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 
-use super::journal::{BatchPart, JournalRecord, JournalState, encode};
+use super::forgotten::ForgottenProducers;
+use super::journal::{BatchPart, JournalHeader, JournalRecord, JournalState, encode, encode_extension};
 use crate::kafka::KafkaResult;
 use crate::kafka::codec::batch::{ProducerSequence, RecordBatch};
 use crate::types::Index;
@@ -20,6 +21,12 @@ const BATCHES_KEPT: usize = 5;
 /// sequence numbers to the unanswered batches of all partitions, and those that were stored would be there twice.
 const RETRY_IN_ORDER: ResponseError = ResponseError::NotLeaderOrFollower;
 
+/// The error for a batch that may be stored already, although the partition no longer knows its producer.
+pub(in crate::kafka) const FORGOTTEN_PRODUCER: ResponseError = ResponseError::UnknownProducerId;
+
+/// The extension of a snapshot: the forgotten producers, and the highest timestamp of each known producer.
+type ProducerBounds = (ForgottenProducers, Vec<i64>);
+
 /// The state that a partition computes from its journal, besides its offsets.
 #[derive(Debug, Default)]
 pub(super) struct PartitionState {
@@ -30,6 +37,7 @@ pub(super) struct PartitionState {
     /// Whether the cluster has deleted a topic. A new topic of its name may be on any shard. It is not in the journal.
     pub(super) follows_deletion: bool,
     producers: BTreeMap<i64, ProducerState>,
+    forgotten: ForgottenProducers,
     /// The first sequence number of unknown producers that must retry. It is not in the journal.
     doubted: BTreeMap<i64, i32>,
 }
@@ -39,6 +47,9 @@ struct ProducerState {
     epoch: i16,
     /// The first and last sequence number and the base offset of the last batches, oldest first.
     batches: VecDeque<(i32, i32, i64)>,
+    /// The highest [`ProducerSequence::timestamp`] of all its batches, or more.
+    #[serde(skip)]
+    timestamp_max: i64,
 }
 
 /// Producers with batches that are not in the log yet.
@@ -48,11 +59,13 @@ pub(super) struct StagedProducers(BTreeMap<i64, ProducerState>);
 impl ProducerState {
     fn push(&mut self, batch: ProducerSequence, offset: i64) {
         if self.epoch != batch.epoch {
-            *self = ProducerState { epoch: batch.epoch, batches: VecDeque::new() };
+            self.epoch = batch.epoch;
+            self.batches.clear();
         } else if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
         self.batches.push_back((batch.first, batch.last, offset));
+        self.timestamp_max = self.timestamp_max.max(batch.timestamp);
     }
 }
 
@@ -66,17 +79,23 @@ impl PartitionState {
         if has_version_2 { encode(&(self.generation, self.start.0, &self.producers)) } else { encode(&self.producers) }
     }
 
-    /// Checks a batch that would get `offset`, and stages it. Returns its earlier offset if it is a duplicate.
+    /// Returns a snapshot with the extension that bounds the batches of forgotten producers.
+    pub(super) fn extended_snapshot(&self, has_version_2: bool) -> Vec<u8> {
+        let bounds: ProducerBounds = (self.forgotten, self.producers.values().map(|it| it.timestamp_max).collect());
+        [self.snapshot(has_version_2), encode_extension(&bounds)].concat()
+    }
+
+    /// Checks a batch that would follow the staged batches. Returns its earlier offset if it is a duplicate.
     /// `is_behind`: an earlier batch of the producer was rejected on the same connection, or may still be.
-    pub(super) fn stage(
+    pub(super) fn check(
         &mut self,
-        staged: &mut StagedProducers,
+        staged: &StagedProducers,
         batch: ProducerSequence,
         is_behind: bool,
-        offset: i64,
+        now_ms: u64,
     ) -> KafkaResult<Option<i64>> {
-        let known = staged.0.get(&batch.producer).or_else(|| self.producers.get(&batch.producer)).cloned();
-        let expected = match &known {
+        let expected = match self.find(staged, batch.producer) {
+            None if self.forgotten.may_include(batch, now_ms) => return Err(FORGOTTEN_PRODUCER),
             None if batch.first != 0 && !is_behind => self.first_sequence_of_stranger(batch)?,
             Some(state) if batch.epoch < state.epoch => return Err(ResponseError::InvalidProducerEpoch),
             Some(state) if batch.epoch == state.epoch => {
@@ -91,10 +110,18 @@ impl PartitionState {
         if batch.first != expected {
             return Err(if is_behind { RETRY_IN_ORDER } else { ResponseError::OutOfOrderSequenceNumber });
         }
-        let mut state = known.unwrap_or_default();
+        Ok(None)
+    }
+
+    /// Stages a checked batch that gets `offset`.
+    pub(super) fn stage(&self, staged: &mut StagedProducers, batch: ProducerSequence, offset: i64) {
+        let mut state = self.find(staged, batch.producer).cloned().unwrap_or_default();
         state.push(batch, offset);
         staged.0.insert(batch.producer, state);
-        Ok(None)
+    }
+
+    fn find<'a>(&'a self, staged: &'a StagedProducers, producer: i64) -> Option<&'a ProducerState> {
+        staged.0.get(&producer).or_else(|| self.producers.get(&producer))
     }
 
     /// Returns the sequence number with which an unknown producer may begin.
@@ -112,9 +139,9 @@ impl PartitionState {
     }
 
     /// Adds the staged batches, which are in the log now.
-    pub(super) fn extend(&mut self, staged: StagedProducers) {
+    pub(super) fn extend(&mut self, staged: StagedProducers, appended_ms: u64) {
         self.producers.extend(staged.0);
-        self.forget_oldest();
+        self.forget_oldest(appended_ms);
     }
 
     fn add(&mut self, batch: RecordBatch<'_>) {
@@ -123,12 +150,28 @@ impl PartitionState {
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn forget_oldest(&mut self, now_ms: u64) {
         if self.producers.len() > PRODUCERS_MAX {
             let last_offset = |state: &ProducerState| state.batches.back().map(|&(.., offset)| offset);
             let mut offsets: Vec<_> = self.producers.values().map(last_offset).collect();
             let (_, &mut oldest_kept, _) = offsets.select_nth_unstable(self.producers.len() - PRODUCERS_MAX);
-            self.producers.retain(|_, state| last_offset(state) >= oldest_kept);
+            for (id, state) in self.producers.extract_if(.., |_, state| last_offset(state) < oldest_kept) {
+                self.forgotten.add(id, state.timestamp_max, now_ms);
+            }
+        }
+    }
+
+    /// Takes the extension of a snapshot. Without an extension, the header must bound all batches.
+    fn set_bounds(&mut self, bounds: Option<ProducerBounds>, header: &JournalHeader) {
+        let assumed = if self.producers.len() < PRODUCERS_MAX {
+            ForgottenProducers::default()
+        } else {
+            ForgottenProducers::all_until(header.appended_ms, header.timestamp_max)
+        };
+        let (forgotten, timestamps) = bounds.unwrap_or((assumed, Vec::new()));
+        self.forgotten = forgotten;
+        for (at, state) in self.producers.values_mut().enumerate() {
+            state.timestamp_max = timestamps.get(at).copied().unwrap_or(header.timestamp_max);
         }
     }
 }
@@ -136,11 +179,15 @@ impl PartitionState {
 impl JournalState for PartitionState {
     fn apply(&mut self, record: &JournalRecord) -> Option<()> {
         if record.is_snapshot && record.header.has_version_2() {
-            let start: u64;
-            (self.generation, start, self.producers) = record.decode()?;
+            let ((generation, start, producers), bounds) = record.decode_extended()?;
+            self.generation = generation;
+            self.producers = producers;
+            self.set_bounds(bounds, &record.header);
             self.start = if self.generation > 0 && start == 0 { record.index } else { Index(start) };
         } else if record.is_snapshot {
-            self.producers = record.decode()?;
+            let (producers, bounds) = record.decode_extended()?;
+            self.producers = producers;
+            self.set_bounds(bounds, &record.header);
         } else if record.header.holds(BatchPart::Head) {
             self.add(RecordBatch::beginning_of(&record.body)?);
         } else if record.header.holds(BatchPart::Whole) {
@@ -148,7 +195,7 @@ impl JournalState for PartitionState {
                 self.add(batch);
             }
         }
-        self.forget_oldest();
+        self.forget_oldest(record.header.appended_ms);
         Some(())
     }
 }
@@ -157,17 +204,71 @@ impl JournalState for PartitionState {
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+
     fn append(table: &mut PartitionState, batch: ProducerSequence, offset: i64) -> KafkaResult<Option<i64>> {
         let mut staged = StagedProducers::default();
-        table.stage(&mut staged, batch, false, offset).inspect(|_| table.extend(staged))
+        let earlier = table.check(&staged, batch, false, NOW_MS)?;
+        if earlier.is_none() {
+            table.stage(&mut staged, batch, offset);
+            table.extend(staged, NOW_MS);
+        }
+        Ok(earlier)
     }
 
     fn stage_behind(table: &mut PartitionState, batch: ProducerSequence) -> KafkaResult<Option<i64>> {
-        table.stage(&mut StagedProducers::default(), batch, true, 9000)
+        table.check(&StagedProducers::default(), batch, true, NOW_MS)
     }
 
     fn batch(producer: i64, epoch: i16, first: i32, last: i32) -> ProducerSequence {
-        ProducerSequence { producer, epoch, first, last }
+        ProducerSequence { producer, epoch, first, last, timestamp: first.into() }
+    }
+
+    /// Returns a table that has forgotten producer 7 with its batches 0 and 1.
+    fn crowded() -> PartitionState {
+        let mut table = PartitionState::default();
+        let others = (0..PRODUCERS_MAX as i64).map(|other| batch(100 + other, 0, 0, 0));
+        for (offset, batch) in (0..).zip([batch(7, 0, 0, 0), batch(7, 0, 1, 1)].into_iter().chain(others)) {
+            assert_eq!(append(&mut table, batch, offset), Ok(None));
+        }
+        table
+    }
+
+    fn loaded(mut header: JournalHeader, snapshot: &[u8]) -> PartitionState {
+        header.appended_ms = NOW_MS;
+        header.timestamp_max = 50;
+        let mut table = PartitionState::default();
+        let record = JournalRecord { index: Index(9), header, is_snapshot: true, body: snapshot.to_vec().into() };
+        assert_eq!(table.apply(&record), Some(()));
+        table
+    }
+
+    #[test]
+    fn batch_of_a_forgotten_producer_is_never_stored_again() {
+        let header = JournalHeader::default();
+        let snapshots = [
+            (header, crowded().extended_snapshot(false)),
+            (header.in_version_2(), crowded().extended_snapshot(true)),
+            (header, crowded().snapshot(false)),
+        ];
+        for mut table in snapshots.map(|(header, snapshot)| loaded(header, &snapshot)).into_iter().chain([crowded()]) {
+            for repeated in [batch(7, 0, 0, 0), batch(7, 0, 1, 1), batch(7, 0, 1, 1), batch(7, 1, 0, 0)] {
+                assert_eq!(append(&mut table, repeated, 2000), Err(FORGOTTEN_PRODUCER));
+            }
+            let later = ProducerSequence { timestamp: 51, ..batch(7, 1, 0, 0) };
+            assert_eq!(append(&mut table, later, 2000), Ok(None));
+            assert_eq!(append(&mut table, batch(((NOW_MS + 2) << 21) as i64, 0, 0, 0), 2001), Ok(None));
+        }
+    }
+
+    #[test]
+    fn stored_extension_opens() {
+        // Producer 9 has the timestamp 40. The forgotten producers have ids up to 7, and timestamps up to 30.
+        let snapshot = b"\x81\x09\x92\x00\x91\x93\x00\x00\x05\x01\x92\x92\x07\x1e\x91\x28";
+        let mut table = loaded(JournalHeader::default(), snapshot);
+        assert_eq!(table.extended_snapshot(false), snapshot);
+        assert_eq!(append(&mut table, batch(7, 0, 0, 0), 6), Err(FORGOTTEN_PRODUCER));
+        assert_eq!(append(&mut table, batch(9, 0, 0, 0), 6), Ok(Some(5)));
     }
 
     #[test]

@@ -24,7 +24,8 @@ use crate::logging::{Level, log};
 use crate::ring::attach::AttachPoint;
 use crate::types::{Acks, EntryId, Epoch, Index, LaneId, ShardId, Term, Timestamp};
 use crate::wire::client::{
-    GatewayReport, HealthReport, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus, SubmitRequest,
+    GatewayReport, HealthReport, LogNeeds, Outcome, PeerSurvey, Reply, Request, ShardStatus, StreamStatus,
+    SubmitRequest,
 };
 
 /// The session of the gateway's attachments and records.
@@ -193,6 +194,15 @@ impl ShardClient {
         let relay = |request| Request::Relay { request, shard: self.id, message: message.into() };
         match self.ring.call(relay, message).await {
             LaneReply::Records { records, .. } => Ok(bytemuck::pod_read_unaligned(&records)),
+            other => Err(other.error()),
+        }
+    }
+
+    /// Returns the lengths that the reserved shards need in the lane's log.
+    pub(super) async fn log_needs(&self) -> KafkaResult<LogNeeds> {
+        let relay = |request| Request::Relay { request, shard: self.id, message: LogNeeds::QUERY.into() };
+        match self.ring.call(relay, LogNeeds::QUERY).await {
+            LaneReply::Records { records, .. } => Ok(LogNeeds::decode(&records)),
             other => Err(other.error()),
         }
     }

@@ -1,7 +1,7 @@
 //! Messages between the gateways of the nodes. They use the lanes' links, so they need no further port or
 //! certificate, and they arrive exactly while the nodes reach each other. A message may be lost.
 //!
-//! The gateway's reports on its health take the same request, and stay in the lane.
+//! The gateway's reports on its health and its queries of the log take the same request, and stay in the lane.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use crate::lane::context::clients::{ClientRef, Clients};
 use crate::lane::shard::Shard;
 use crate::types::{NodeId, NodeSet, SharedBytes};
 use crate::wire;
-use crate::wire::client::{GatewayReport, PeerSurvey, push_relayed};
+use crate::wire::client::{GatewayReport, LogNeeds, PeerSurvey, push_relayed};
 
 /// Bytes of received messages from which further ones are dropped, until the gateway takes them.
 const INBOX_BYTES_MAX: usize = 64 << 10;
@@ -39,7 +39,7 @@ impl GatewayRelay {
     }
 
     /// Queues the gateway's message for all peers, unless it is empty. Returns what the lane knows of the peers.
-    /// A report is kept instead, and gets an empty survey.
+    /// A report is kept instead, and gets an empty survey. A query of the log gets its own answer.
     #[cold]
     pub(crate) fn post<P: Platform>(
         &mut self,
@@ -47,11 +47,16 @@ impl GatewayRelay {
         position: usize,
         cx: &mut Context<P>,
         message: SharedBytes<'_>,
-    ) -> PeerSurvey {
+    ) -> Vec<u8> {
         let message = message.to_vec();
+        if message == LogNeeds::QUERY {
+            let reserved = shards.iter().map(|shard| shard.id).filter(|shard| cx.reserved.contains(&shard.0));
+            let shards = reserved.map(|shard| (shard, cx.log.count_needed_bytes(shard))).collect();
+            return LogNeeds { limit_bytes: cx.log.space().usage().limit_bytes, shards }.encode();
+        }
         if let Some(report) = GatewayReport::from_message(&message) {
             shards[position].gateway_report = report;
-            return PeerSurvey::default();
+            return bytemuck::bytes_of(&PeerSurvey::default()).to_vec();
         }
         let report = shards[position].health_report(cx);
         let survey = PeerSurvey {
@@ -59,11 +64,12 @@ impl GatewayRelay {
             members: report.members,
             connected: report.connected,
             behind: shards.iter().flat_map(|shard| shard.commit_samples.followers_behind(&shard.raft)).collect(),
+            level: report.level,
         };
         if !message.is_empty() {
             self.outgoing.push((survey.connected, wire::relay::encode(&message)));
         }
-        survey
+        bytemuck::bytes_of(&survey).to_vec()
     }
 
     /// Answers the gateway's request as soon as a message has arrived.

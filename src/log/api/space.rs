@@ -54,6 +54,12 @@ impl<D: Disk> Log<D> {
         retention.expected_data = retention.expected_data.max(index);
     }
 
+    /// Returns the length of the shard's entries that may not be dropped.
+    pub(crate) fn count_needed_bytes(&mut self, shard: ShardId) -> u64 {
+        let position = self.shards.position_of(shard);
+        self.shards.logs[position].count_needed()
+    }
+
     /// Sets the rule by which the log drops the shard's entries. Returns whether that is another rule.
     pub(crate) fn set_rule(&mut self, shard: ShardId, rule: KeepRule) -> bool {
         let is_other = self.shard(shard).rule() != rule;

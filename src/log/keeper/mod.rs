@@ -221,7 +221,7 @@ impl SpaceKeeper {
 
 impl ShardLog {
     /// Returns the length of the entries that may not be dropped. Visits their extents only if they have changed.
-    fn count_needed(&mut self) -> u64 {
+    pub(in crate::log) fn count_needed(&mut self) -> u64 {
         let after = self.retention.droppable();
         if self.need.after != Some(after) {
             let in_memory = self.memory_extents.iter().rev().take_while(|extent| extent.end() > after.next().0);

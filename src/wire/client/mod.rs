@@ -99,7 +99,7 @@ pub(crate) use self::members::encode_founding;
 use self::members::{change_from_row, change_row, set_members_row};
 #[cfg(feature = "node")]
 pub(crate) use self::relay::relayed_messages;
-pub(crate) use self::relay::{GatewayReport, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
+pub(crate) use self::relay::{GatewayReport, LogNeeds, PeerSurvey, RELAYED_BYTES_MAX, push_relayed};
 pub use self::replies::{decode_replies, for_each_reply};
 pub use self::resync::ResyncStep;
 pub(crate) use self::resync::{ResyncOrder, ResyncProblem, ResyncReceipt, ResyncResult};

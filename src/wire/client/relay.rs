@@ -25,6 +25,37 @@ pub(crate) struct PeerSurvey {
     pub(crate) connected: NodeSet,
     /// Followers that lack entries which this lane, as leader of any shard, committed a second ago or earlier.
     pub(crate) behind: NodeSet,
+    /// The number of the cluster's level, as far as the node knows.
+    pub(crate) level: u64,
+}
+
+/// The use of a lane's log by the reserved shards: the answer to a [`Request::Relay`] of [`LogNeeds::QUERY`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LogNeeds {
+    /// The used length at which the log rejects records.
+    pub(crate) limit_bytes: u64,
+    /// The length of the entries that each shard has not released.
+    pub(crate) shards: Vec<(ShardId, u64)>,
+}
+
+impl LogNeeds {
+    /// The message that asks for the needs. It stays on its node.
+    pub(crate) const QUERY: &[u8] = &[REPORT_TAG];
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let shards = self.shards.iter().flat_map(|(shard, bytes)| [shard.0.into(), *bytes]);
+        core::iter::once(self.limit_bytes).chain(shards).flat_map(u64::to_ne_bytes).collect()
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn decode(body: &[u8]) -> LogNeeds {
+        let (limit, shards) = body.split_at(size_of::<u64>());
+        let shards = shards.chunks_exact(size_of::<[u64; 2]>()).map(bytemuck::pod_read_unaligned::<[u64; 2]>);
+        LogNeeds {
+            limit_bytes: bytemuck::pod_read_unaligned(limit),
+            shards: shards.map(|[shard, bytes]| (ShardId(shard as u32), bytes)).collect(),
+        }
+    }
 }
 
 /// First byte of a message that holds a [`GatewayReport`] and stays on its node. No MessagePack begins with it.
@@ -44,11 +75,26 @@ pub(crate) struct GatewayReport {
     pub(crate) retention_ms: u64,
     /// In a partition's shard: the topic's name, padded with zeros. A longer name is cut, and ends with `*`.
     pub(crate) topic: [[u8; 32]; 2],
-    /// Keeps the later fields of a health report in their places.
-    pub(crate) reserved: u64,
+    /// In a partition's shard: 0, [`GatewayReport::IN_SHARE`] or [`GatewayReport::FULL_SHARE`].
+    pub(crate) share: u64,
 }
 
 impl GatewayReport {
+    /// The topic must stay within a share of the log, and has room there.
+    pub(crate) const IN_SHARE: u64 = 1;
+    /// The topic has filled its share of the log.
+    pub(crate) const FULL_SHARE: u64 = 2;
+
+    /// Returns whether the shard's topic has filled its share. Release 0.1.3 uses that field in the catalog's shard.
+    pub(crate) fn has_full_share(&self) -> bool {
+        self.share == GatewayReport::FULL_SHARE && self.retention_ms > 0
+    }
+
+    /// Returns whether the retention of the shard's topic can fill the log.
+    pub(crate) fn has_unbounded_retention(&self) -> bool {
+        self.retention_ms > 0 && !matches!(self.share, GatewayReport::IN_SHARE | GatewayReport::FULL_SHARE)
+    }
+
     /// Returns the report on a partition of a topic.
     #[cfg(feature = "node")]
     pub(crate) fn of_topic(name: &str, retention_ms: u64) -> GatewayReport {

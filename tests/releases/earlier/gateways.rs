@@ -105,3 +105,29 @@ fn upgrade_revives_no_retention_that_all_files_have_shortened() {
         retention.ok().filter(|text| text == "1000")
     });
 }
+
+#[test]
+fn controller_of_the_release_ends_no_retention_whose_key_is_missing() {
+    let mut cluster = cluster(&earlier(), &shape(3));
+    let declare = |cluster: &mut Cluster, node, retention_ms| {
+        let change = |it: &mut Config| {
+            it.raft.balance_leaders = false;
+            it.kafka.topics.get_mut("orders").unwrap().retention_ms = retention_ms;
+        };
+        cluster.reconfigure(NodeId(node), change).unwrap();
+    };
+    for node in [1, 2, 3] {
+        declare(&mut cluster, node, 3_600_000);
+    }
+    restart(&mut cluster);
+    leader(&cluster, "quiet");
+    for (node, program) in (1..).zip([today(), &earlier(), &earlier()]) {
+        declare(&mut cluster, node, TopicConfig::default().retention_ms);
+        install(&mut cluster, node, program);
+    }
+    let mut written = 0;
+    for node in [3, 2, 3, 1] {
+        serve_from(&cluster, node, &mut written);
+    }
+    assert_eq!(retry(&cluster, |it| setting(it, "orders", "retention.ms")).unwrap(), "3600000");
+}

@@ -13,7 +13,8 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
  * Sends records of 1 KiB from one idempotent producer to one partition, and prints the results as JSON.
- * Arguments: the brokers, the seconds of the warm-up and of each measurement, and the steady rate per second.
+ * Arguments: the brokers, the seconds of the warm-up and of each measurement, the steady rate per second, and the
+ * retention of the topic.
  */
 public class Load {
     static final byte[] VALUE = new byte[1024];
@@ -25,7 +26,8 @@ public class Load {
             while (admin.describeCluster().nodes().get().size() < 3) {
                 Thread.sleep(100);
             }
-            admin.createTopics(List.of(new NewTopic("load", 1, (short) 3))).all().get();
+            NewTopic topic = new NewTopic("load", 1, (short) 3).configs(Map.of("retention.ms", arguments[4]));
+            admin.createTopics(List.of(topic)).all().get();
         }
         Map<String, Object> settings =
                 Map.of("bootstrap.servers", arguments[0], "acks", "all", "linger.ms", 0, "buffer.memory", 2 << 20);

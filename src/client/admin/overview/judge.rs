@@ -1,7 +1,7 @@
 //! Turns the answers of all nodes into evidence for [`assess`], and its verdict into text.
 
 use core::fmt;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ApplyFailure, EngineActivity, NodeOverview, Overview};
 use crate::client::ClientError;
@@ -10,7 +10,7 @@ use crate::health::{
 };
 use crate::os::shell::shell_word;
 use crate::types::{Index, NodeId, NodeSet, Purpose, ShardId};
-use crate::wire::client::Symptom;
+use crate::wire::client::{GatewayReport, Symptom};
 use crate::wire::engine::EngineState;
 
 /// One kind of problem of a cluster, for programs.
@@ -150,6 +150,7 @@ impl Overview {
                 let line = match problem {
                     Problem::Unreachable => node.and_then(NodeOverview::describe_silence),
                     Problem::LogFilling => node.and_then(|node| self.describe_log_usage(node)),
+                    Problem::KafkaShareFull => Some(self.describe_full_shares()),
                     Problem::FallbackLink => node.map(|node| self.describe_fallback(node.node)),
                     Problem::Awaited => id.map(|awaited| self.describe_wait(awaited)),
                     Problem::CertificateExpires => node.map(NodeOverview::describe_expiry),
@@ -174,6 +175,26 @@ impl Overview {
         Some(topic.as_flattened().iter().copied().filter(u8::is_ascii_graphic).map(char::from).collect())
     }
 
+    /// Returns the Kafka topics with `retention.ms=0`, whose records the log overwrites when it needs the space.
+    pub fn topics_without_retention(&self) -> Vec<String> {
+        let retained = self.select_topics(|report| report.retention_ms > 0);
+        self.select_topics(|_| true).difference(&retained).cloned().collect()
+    }
+
+    /// Returns the Kafka topics with a report that `is_selected` accepts.
+    fn select_topics(&self, is_selected: impl Fn(&GatewayReport) -> bool) -> BTreeSet<String> {
+        let selected = self.reports.iter().filter(|(_, report)| is_selected(&report.gateway));
+        selected.filter_map(|((_, shard), _)| self.topic_of(*shard)).collect()
+    }
+
+    fn describe_full_shares(&self) -> String {
+        let topics = Vec::from_iter(self.select_topics(GatewayReport::has_full_share)).join(", ");
+        format!(
+            "Kafka topics have filled their share of the log, so their producers are refused: {topics}. Choose a retention \
+             with `kafka-configs.sh --alter --topic TOPIC --add-config retention.ms=...`, or raise log.capacity_mib"
+        )
+    }
+
     /// Names the node's own preferred link if the node does not use it, or else a peer's preferred link.
     fn describe_fallback(&self, node: NodeId) -> String {
         let own = self.reports.iter().filter(|((from, _), report)| *from == node && !report.fallback.is_empty());
@@ -187,7 +208,7 @@ impl Overview {
     fn describe_wait(&self, awaited: NodeId) -> String {
         let waits = self.reports.iter().filter(|(_, report)| report.awaited.contains(awaited)).map(|(key, _)| *key);
         let nodes: NodeSet = waits.clone().map(|(node, _)| node).collect();
-        let shards: std::collections::BTreeSet<ShardId> = waits.map(|(_, shard)| shard).collect();
+        let shards: BTreeSet<ShardId> = waits.map(|(_, shard)| shard).collect();
         let first_shard = shards.first().copied().unwrap_or_default();
         let shards = crate::health::Occurrence { nodes, shards: shards.len() as u32, first_shard };
         let waiting = format!("node {nodes}, which may have lost entries, goes on with {shards}");

@@ -1,0 +1,52 @@
+//! Topics with the default retention, and their share of the log.
+
+use std::process::Command;
+
+use crate::harness::*;
+use crate::health::await_problems;
+use crate::space::{LAP, LONG, produce};
+
+/// Leaves the retention of `quiet` open. The log may overwrite `orders`.
+fn with_default_retention(config: &mut Config) {
+    declare_topics(config);
+    config.kafka.topics.insert("quiet".to_owned(), TopicConfig { partitions: 1, ..TopicConfig::default() });
+}
+
+#[test]
+fn new_topic_keeps_its_records_and_is_refused_at_its_share() {
+    let mut cluster = start(&ClusterOptions { tune: with_default_retention, ..shape(1) });
+    produce(&cluster, "quiet", 0..1);
+    retry(&cluster, |it| it.create_topic("busy", 1, ("cleanup.policy", "delete"))).unwrap();
+    let offer = |cluster: &Cluster, at| retry(cluster, |it| it.produce("busy", batch(at..at + 1, LONG)));
+    let refused = (0..LAP / 2).find(|at| offer(&cluster, *at).is_err()).unwrap();
+    assert!(refused > LAP / 8, "{refused}");
+    let response = leader(&cluster, "busy").call(9, &produce_request("busy", batch(refused..refused + 1, LONG), -1));
+    let answer = &response.responses[0].partition_responses[0];
+    assert_eq!(check(answer.error_code), Err(ResponseError::PolicyViolation));
+    assert!(answer.error_message.as_ref().unwrap().contains("set retention.ms"));
+    assert_eq!(offer(&cluster, refused - 1), Ok((refused - 1).into()), "a duplicate needs no room");
+    let advice = await_problems(&cluster, &[("kafka_share_full", &[])]);
+    assert!(advice.contains("refused: busy. "), "{advice}");
+
+    produce(&cluster, "quiet", 1..2);
+    produce(&cluster, "orders", 0..2 * LAP);
+    restart(&mut cluster);
+    for topic in ["quiet", "busy"] {
+        assert!(retry(&cluster, |it| it.fetch(topic, 0)).unwrap().starts_with(&batch(0..1, LONG)), "{topic}");
+    }
+    assert_eq!(offer(&cluster, refused), Err(ResponseError::PolicyViolation));
+
+    // The error's advice works.
+    retry(&cluster, |it| it.alter("busy", "retention.ms", Some("1"))).unwrap();
+    produce(&cluster, "busy", refused..LAP);
+}
+
+#[test]
+fn status_names_the_topics_that_the_log_may_overwrite() {
+    let cluster = start(&ClusterOptions { tune: with_default_retention, ..shape(1) });
+    leader(&cluster, "quiet");
+    wait_for(&cluster, "status names only `orders`", || {
+        let output = Command::new(PROGRAM).args(["status", "--config"]).arg(cluster.config_path(NodeId(1))).output();
+        String::from_utf8(output.unwrap().stdout).unwrap().find("may overwrite at any time: orders\n")
+    });
+}
