@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::content::BackupContent;
 use super::verify::ContentDigest;
 use super::{Backup, BackupError, CHECKPOINT, StoppedNode, charters};
-use crate::kafka::CatalogAlignment;
+use crate::kafka::{AlignedCatalog, CatalogAlignment};
 use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
 use crate::watermark::cut::ShardCut;
 
@@ -33,6 +33,8 @@ pub struct BackupImage {
     pub losses: Vec<String>,
     content: BackupContent,
     cuts: Vec<ShardCut>,
+    /// Kafka's catalog. Each restore adds an entry of its own to it, which the digest does not cover.
+    pub(crate) catalog: Option<AlignedCatalog>,
 }
 
 /// A backup that was read from end to end, and restores.
@@ -84,6 +86,7 @@ impl BackupImage {
             falls_short: false,
             content,
             cuts,
+            catalog: None,
         };
         if through.is_none() {
             image.describe_cuts();
@@ -143,6 +146,7 @@ impl BackupImage {
         for (shard, _, entry) in alignment.finish() {
             self.cuts[shard.0 as usize].added = entry;
         }
+        self.catalog = alignment.into_catalog();
         Ok(())
     }
 

@@ -258,10 +258,11 @@ impl Broker {
         let shard = self.shard_of(topic, partition)?;
         match (self.partition(shard), &self.options.watermarks) {
             (Some(partition), _) => partition.leader().map(PartitionReader::Produced),
-            (None, Some(table)) if self.topic(topic)?.is_stream => {
-                Ok(PartitionReader::Stream(StreamPartition::new(ShardClient::new(&self.rings, shard), table)))
+            (None, Some(table)) if self.topic(topic)?.is_stream && self.cluster.has_read_catalog() => {
+                let offsets = self.catalog.state().raised.of_stream(shard.0);
+                Ok(PartitionReader::Stream(StreamPartition::new(ShardClient::new(&self.rings, shard), table, offsets)))
             }
-            // Another node has a higher `kafka.shards`.
+            // This node has just started, or another node has a higher `kafka.shards`.
             (None, _) => Err(ResponseError::NotLeaderOrFollower),
         }
     }

@@ -45,7 +45,7 @@ use self::clock::{TimeBounds, wall_clock_ms};
 #[cfg(feature = "sim")]
 pub use self::codec::fuzz;
 pub(crate) use self::metrics::GatewayMetrics;
-pub(crate) use self::store::alignment::CatalogAlignment;
+pub(crate) use self::store::alignment::{AlignedCatalog, CatalogAlignment};
 pub(crate) use self::store::catalog::check_topic_name;
 use self::store::ring::LaneRing;
 use crate::address::Address;

@@ -103,6 +103,54 @@ fn restore_keeps_offsets_within_a_stream() {
 }
 
 #[test]
+fn consumer_that_keeps_its_offset_gets_every_record_after_a_restore() {
+    let source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..10, 8))).unwrap();
+    let backup = source.directory().join("backup");
+    run_on("backup", &backup, &source, &[], 0);
+    // The consumer has read 20 records that the backup lacks.
+    let mut position = 30;
+    for _ in 0..2 {
+        let mut restored = create(&shape(1));
+        run_on("restore", &backup, &restored, &[], 0);
+        restart(&mut restored);
+        assert_eq!(retry(&restored, |it| it.fetch("orders", position)).map(decode), Ok(Vec::new()));
+        let first = retry(&restored, |it| it.produce("orders", batch(10..40, 8))).unwrap();
+        restart(&mut restored);
+        let records = decode(retry(&restored, |it| it.fetch("orders", position)).unwrap());
+        assert_eq!(Vec::from_iter(records.iter().map(|it| it.offset)), Vec::from_iter(first..first + 30));
+        assert!(first > position);
+        assert!(retry(&restored, |it| it.fetch("orders", 0)).unwrap().starts_with(&batch(0..10, 8)));
+        position = first + 20;
+    }
+}
+
+#[test]
+fn consumer_of_a_stream_gets_every_transaction_after_a_restore() {
+    let mut engine = Engine::start();
+    let kept = engine.submit(0, 10, b"kept");
+    let undone = [20, 21, 22, 23, 24, 25, 26, 27, 28].map(|timestamp| engine.submit(0, timestamp, b"undone"));
+    engine.advance(1, 0, 40);
+    let backup = engine.cluster.directory().join("backup");
+    run_on("backup", &backup, &engine.cluster, &[], 0);
+    let restored = create(&Engine::shape(1));
+    run_on("restore", &backup, &restored, &["--through", "0/15"], 0);
+
+    let mut engine = Engine::start_in(restored);
+    for timestamp in 50..70 {
+        engine.submit(1, timestamp, b"new");
+    }
+    engine.advance(1, 1, 99);
+    let fetch = |offset| decode(retry(&engine.cluster, |it| it.fetch("ledger", offset)).unwrap());
+    let records = wait_for(&engine.cluster, "the watermark", || {
+        Some(fetch(undone[8] + 1)).filter(|records| records.last().is_some_and(|last| last.timestamp == 69))
+    });
+    assert_eq!(Vec::from_iter(records.iter().map(|it| it.timestamp)), Vec::from_iter(50..70));
+    assert_eq!(fetch(records[5].offset)[0].timestamp, 55);
+    assert_eq!(fetch(0)[0].offset, kept);
+}
+
+#[test]
 fn member_of_the_old_cluster_must_join_again() {
     let source = start(&shape(1));
     retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();

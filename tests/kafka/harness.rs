@@ -28,6 +28,9 @@ pub(crate) const HIGHEST_TIMESTAMP: i64 = -3;
 pub(crate) const EARLIEST: i64 = -2;
 pub(crate) const LATEST: i64 = -1;
 
+/// An offset that only the records after a restore exceed.
+pub(crate) const RAISED: i64 = 1 << 40;
+
 /// Declares the topics `orders` and `quiet`, with one partition each. The log may overwrite their records.
 pub(crate) fn declare_topics(config: &mut Config) {
     relax_timeouts(config);

@@ -26,17 +26,19 @@ fn overwrite(cluster: &Cluster) {
     produce(cluster, "orders", 0..2 * LAP);
 }
 
-fn assert_state_is_kept(cluster: &Cluster) {
+/// Returns the offset of a new record in `quiet`.
+fn assert_state_is_kept(cluster: &Cluster) -> i64 {
     assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(Some(17)));
     assert_eq!(retry(cluster, |it| it.offset("quiet", EARLIEST)), Ok(3));
     assert_eq!(retry(cluster, |it| it.fetch("quiet", 2)), Err(ResponseError::OffsetOutOfRange));
-    // The first of these is a duplicate.
-    produce(cluster, "quiet", 2..4);
+    // This is a duplicate.
+    produce(cluster, "quiet", 2..3);
     assert_eq!(retry(cluster, |it| it.fetch("orders", 0)), Err(ResponseError::OffsetOutOfRange));
     for offset in 2 * LAP - LAP / 2..2 * LAP {
         let fetched = retry(cluster, |it| it.fetch("orders", offset.into())).unwrap();
         assert!(fetched.starts_with(&batch(offset..offset + 1, LONG)), "{offset}");
     }
+    retry(cluster, |it| it.produce("quiet", batch(3..4, LONG))).unwrap()
 }
 
 #[test]
@@ -55,7 +57,7 @@ fn node_that_missed_two_laps_completes_the_quorum() {
         overwrite(&cluster);
         cluster.kill(NodeId(1)).unwrap();
         cluster.start(NodeId(3)).unwrap();
-        assert_state_is_kept(&cluster);
+        assert_eq!(assert_state_is_kept(&cluster), 3);
         produce(&cluster, "orders", 2 * LAP..3 * LAP);
     }
 }
@@ -75,7 +77,7 @@ fn backup_restores_topics_offsets_and_groups() {
         assert!(output.status.success(), "{output:?}");
     }
     restart(&mut restored);
-    assert_state_is_kept(&restored);
+    assert!(assert_state_is_kept(&restored) > RAISED);
 }
 
 #[test]
@@ -97,7 +99,7 @@ fn restored_survivor_serves_past_its_losses_and_keeps_offsets_within_the_partiti
     let restored = crate::backups::restored_with_loss(&lost);
     assert_eq!(retry(&restored, |it| it.committed("audit")), Ok(Some(3)));
     assert!(retry(&restored, |it| it.fetch("orders", 1)).unwrap().starts_with(&batch(2..3, LONG)));
-    produce(&restored, "orders", 3..4);
+    assert!(retry(&restored, |it| it.produce("orders", batch(3..4, LONG))).unwrap() > RAISED);
 }
 
 #[test]

@@ -307,6 +307,16 @@ fn state_machines_continue_from_their_saved_states() {
     }
 }
 
+/// Checks the offset of the next record of `orders`. Only a restore leaves a gap.
+fn assert_next_offset(cluster: &Cluster, sequence: i32) {
+    let offset = retry(cluster, |it| it.produce("orders", kafka::batch(sequence..sequence + 1, 100))).unwrap();
+    if cluster.config(NODE).cluster == "restored" {
+        assert!(offset > kafka::RAISED, "{offset}");
+    } else {
+        assert_eq!(offset, i64::from(sequence));
+    }
+}
+
 #[test]
 fn kafka_topics_producers_and_groups_continue() {
     check_each(Kind::Kafka, &["6ba5879", "89933f13", "ac8ca3c9", "a50add3c"], |cluster| {
@@ -317,7 +327,7 @@ fn kafka_topics_producers_and_groups_continue() {
         assert_eq!(values, Vec::from_iter((0..20).map(|sequence| kafka::value(sequence, 100))));
         let repeated = retry(cluster, |it| it.produce("orders", kafka::batch(10..20, 100)));
         assert_eq!(repeated, Ok(10), "the gateway remembers the producer");
-        assert_eq!(retry(cluster, |it| it.produce("orders", kafka::batch(20..21, 100))), Ok(20));
+        assert_next_offset(cluster, 20);
 
         assert_eq!(retry(cluster, |it| it.committed("audit")), Ok(Some(GROUP_OFFSET)));
         let stranger = || retry(cluster, |it| it.commit("audit", ("", -1), 9, ""));
@@ -346,6 +356,6 @@ fn kafka_journals_of_version_2_open() {
 
         let too_long = retry(cluster, |it| it.produce("orders", kafka::batch(2..3, 9000)));
         assert_eq!(too_long, Err(ResponseError::MessageTooLarge), "the topic keeps its setting");
-        assert_eq!(retry(cluster, |it| it.produce("orders", kafka::batch(2..3, 100))), Ok(2));
+        assert_next_offset(cluster, 2);
     });
 }

@@ -56,7 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("client",          &["address", "health", "log::assemble", "log::bundle", "log::record", "os::shell", "raft::Role", "security", "watermark", "wire"]),
     ("client::ring",    &["checkpoint", "log::bundle", "log::record", "os::reactor", "os::socket_holder", "raft::Role", "ring", "watermark", "wire"]),
     ("sim",             &["client::submit", "client::submitter", "client::tail", "engine", "identity", "io", "lane", "link::datagram", "log", "machine", "raft", "watermark", "wire"]),
-    ("backup",          &["checkpoint", "client", "kafka::CatalogAlignment", "log::assemble", "log::bundle", "log::record", "os::background", "os::durable_file", "os::flock", "watermark"]),
+    ("backup",          &["checkpoint", "client", "kafka::AlignedCatalog", "kafka::CatalogAlignment", "log::assemble", "log::bundle", "log::record", "os::background", "os::durable_file", "os::flock", "watermark"]),
     ("kafka",           &["address", "client::RequestId", "client::ring", "log::assemble", "log::record", "logging", "metrics", "raft::Role", "ring", "watermark", "wire::client", "wire::seal"]),
     ("machine",         &["client", "log::record", "os::durable_file", "os::flock"]),
     ("engine",          &["log::bundle", "raft::Role", "ring::trace", "watermark", "wire::client", "wire::engine"]),

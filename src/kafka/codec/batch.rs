@@ -263,7 +263,11 @@ impl BatchBuilder {
     /// Returns a batch that moves a consumer over offsets without records. The gap begins at the requested offset.
     ///
     /// No form suits all libraries, so the version of the `Fetch` request selects the form.
-    pub(in crate::kafka) fn gap(offsets: std::ops::Range<i64>, fetch_version: i16) -> Vec<u8> {
+    pub(in crate::kafka) fn gap(mut offsets: std::ops::Range<i64>, fetch_version: i16) -> Vec<u8> {
+        // No batch spans the gap that a restore leaves, so the batch lies at the end of that gap.
+        if offsets.end - offsets.start > i32::MAX.into() && fetch_version > 4 {
+            offsets.start = offsets.end - 1;
+        }
         let last = (offsets.end - 1).min(offsets.start + i64::from(i32::MAX - 1));
         let marker = match fetch_version {
             // kafka-python 2.0 fails on an empty batch. It delivers a marker, unless that precedes its position.

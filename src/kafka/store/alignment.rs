@@ -7,6 +7,8 @@
 //! - A topic is deleted if one of its journals has carried out the deletion, or a later topic has its shard.
 //! - Records whose topic the catalog lacks get the topic `recovered-SHARD`. A new topic would otherwise inherit them.
 //! - A partition that has lost the snapshot with its generation gets the catalog's. Its leader would drop its records.
+//!
+//! A restore then adds one more snapshot of the catalog, which [raises](super::raise) the offsets of new records.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,8 +21,9 @@ use super::deletions::deletion;
 use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState as _};
 use super::producers::PartitionState;
 use super::ring::{LogEntry, SESSION};
+use crate::kafka::wall_clock_ms;
 use crate::log::record::{self, RecordHeader, RecordKind};
-use crate::logging::log_info;
+use crate::logging::{Level, log, log_info};
 use crate::types::{EntryId, Index, ShardId};
 use crate::wire::client::SNAPSHOT_SERIAL;
 
@@ -39,10 +42,20 @@ pub(crate) struct CatalogAlignment {
     is_foreign: bool,
 }
 
+/// The catalog of a backup, after all entries that its alignment has added.
+#[derive(Debug)]
+pub(crate) struct AlignedCatalog {
+    shard: u32,
+    state: CatalogState,
+    end: JournalEnd,
+    /// The last entry that stays in each stream with a topic.
+    streams: BTreeMap<u32, Index>,
+}
+
 /// An encoded entry, with its shard and index.
 type AddedEntry = (ShardId, Index, Vec<u8>);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct JournalEnd {
     last: EntryId,
     /// The header for a record after the last one.
@@ -173,7 +186,7 @@ impl CatalogAlignment {
     }
 
     /// Returns the entries that the shards still need.
-    pub(crate) fn finish(mut self) -> Vec<AddedEntry> {
+    pub(crate) fn finish(&mut self) -> Vec<AddedEntry> {
         let mut entries = Vec::new();
         for (&shard, end) in &mut self.partitions {
             entries.extend(end.restore_generation(shard, self.catalog.generation(shard)));
@@ -189,7 +202,22 @@ impl CatalogAlignment {
             let CatalogAlignment { shards, catalog, catalog_end, .. } = self;
             entries.extend(catalog_end.snapshot_entry(shards.end - 1, &catalog.snapshot(), catalog.has_version_2));
         }
+        for (shard, _, entry) in &entries {
+            self.add(*shard, entry);
+        }
         entries
+    }
+
+    /// Returns the catalog after [`CatalogAlignment::finish`], if the backup has one.
+    pub(crate) fn into_catalog(self) -> Option<AlignedCatalog> {
+        self.catalog.cluster_id.filter(|_| !self.is_foreign)?;
+        let streams = self.catalog.entries.values().filter_map(|value| match value {
+            CatalogValue::Topic(topic) if topic.is_stream => Some(&topic.shards),
+            _ => None,
+        });
+        let streams =
+            streams.flatten().filter_map(|shard| Some((*shard, *self.last_kept.get(*shard as usize)?))).collect();
+        Some(AlignedCatalog { shard: self.shards.end - 1, state: self.catalog, end: self.catalog_end, streams })
     }
 
     fn limit_offset(&self, key: &CatalogKey, value: &CatalogValue) -> Option<CatalogChange> {
@@ -199,13 +227,27 @@ impl CatalogAlignment {
         let topic = self.catalog.topic(topic)?;
         let shard = *topic.shards.get(usize::try_from(*partition).ok()?)?;
         let offset = if topic.is_stream {
-            self.last_kept.get(shard as usize)?.next().0 as i64
+            self.catalog.raised.of_stream(shard).offset_of(*self.last_kept.get(shard as usize)?) + 1
         } else {
             let end = self.partitions.get(&shard).filter(|end| end.generation == self.catalog.generation(shard));
             self.shards.contains(&shard).then(|| end.map_or(0, |end| end.offset))?
         };
         let limited = || CatalogValue::Offset(CommittedOffset { offset, ..committed.clone() });
         (committed.offset > offset).then(|| (key.clone(), Some(limited())))
+    }
+}
+
+impl AlignedCatalog {
+    /// Returns the entry with which a restore at this moment ends the catalog's shard.
+    pub(crate) fn raise_offsets(&self) -> Option<(ShardId, Vec<u8>)> {
+        let mut state = self.state.clone();
+        state.raised.raise(wall_clock_ms(), self.streams.clone().into_iter());
+        let added = self.end.snapshot_entry(self.shard, &state.snapshot(), state.has_version_2);
+        if added.is_none() {
+            let advice = "stop all Kafka consumers, and move the offsets that they store back to the partitions' ends";
+            log(Level::Warning, format_args!("Kafka's catalog is full, so new records get used offsets; {advice}"));
+        }
+        added.map(|(shard, _, entry)| (shard, entry))
     }
 }
 

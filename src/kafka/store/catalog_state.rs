@@ -4,19 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset, Topic};
-use super::journal::{JournalRecord, JournalState, encode};
+use super::journal::{JournalRecord, JournalState, encode, encode_extension};
+use super::raise::RaisedOffsets;
 
 /// Time after which an unchanged offset is written again, so that it does not expire.
 const OFFSET_REFRESH_MS: u64 = 3_600_000;
 
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::kafka) struct CatalogState {
     pub(super) entries: BTreeMap<CatalogKey, CatalogValue>,
-    /// The encoded size of the entries.
+    /// The encoded size of the entries and of the raised offsets.
     pub(super) bytes: usize,
     pub(super) has_version_2: bool,
     /// `None` without records, and 0 if a cluster of an earlier release has written the first record.
     pub(in crate::kafka) cluster_id: Option<u64>,
+    /// The extension of the snapshots of a restored cluster.
+    pub(in crate::kafka) raised: RaisedOffsets,
     /// Each shard that a topic has, with the topic's name.
     owners: BTreeSet<(u32, String)>,
     /// Shards whose topic, settings or generation have changed since the catalog took this set last.
@@ -150,7 +153,11 @@ impl CatalogState {
     }
 
     pub(super) fn snapshot(&self) -> Vec<u8> {
-        encode(&Vec::from_iter(&self.entries))
+        [encode(&Vec::from_iter(&self.entries)), self.extension()].concat()
+    }
+
+    fn extension(&self) -> Vec<u8> {
+        if self.raised == RaisedOffsets::default() { Vec::new() } else { encode_extension(&self.raised) }
     }
 
     /// Returns by how many bytes a change enlarges the catalog.
@@ -161,9 +168,10 @@ impl CatalogState {
 
 impl JournalState for CatalogState {
     fn apply(&mut self, record: &JournalRecord) -> Option<()> {
-        let changes: Vec<CatalogChange> = record.decode()?;
+        let (changes, raised): (Vec<CatalogChange>, _) = record.decode_extended()?;
         if record.is_snapshot {
-            *self = CatalogState::default();
+            *self = CatalogState { raised: raised.unwrap_or_default(), ..CatalogState::default() };
+            self.bytes = self.extension().len();
         }
         self.has_version_2 = record.header.has_version_2();
         self.cluster_id = Some(record.header.cluster_id());

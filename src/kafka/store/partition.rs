@@ -1,4 +1,5 @@
-//! A partition that producers write. Its leader assigns consecutive offsets, and stores them in the batches.
+//! A partition that producers write. Its leader assigns consecutive offsets, and stores them in the batches. Only the
+//! first record after a restore leaves a gap, which [`super::raise`] explains.
 //!
 //! The gateways of followers do nothing. A new leader recovers the next offset and the producers from the journal.
 //!
@@ -63,6 +64,8 @@ pub(in crate::kafka) struct ProducedBatch {
 pub(in crate::kafka) struct PartitionLeader {
     writer: JournalWriter,
     generation: u64,
+    /// The lowest offset for a new record.
+    offset_floor: i64,
     /// The result of each batch is its base offset.
     queue: WriteQueue<ProducedBatch, i64>,
     /// The first index of the log and its first offset, when they were last looked up.
@@ -216,6 +219,7 @@ impl Partition {
             high_watermark: Cell::new(writer.next_header().end_offset),
             writer,
             generation: state.generation,
+            offset_floor: self.catalog.state().raised.floor,
             queue: WriteQueue::new(self.budget.clone()),
             start: Cell::default(),
             start_wanted: Notify::new(),
@@ -281,7 +285,7 @@ impl PartitionLeader {
             let (mut header, mut staged) = (writer.next_header(), StagedProducers::default());
             let (mut body, mut offsets) = (Vec::new(), Vec::new());
             for produced in writes.iter_mut().map(|write| &mut write.content) {
-                let offset = header.end_offset;
+                let offset = header.end_offset.max(self.offset_floor);
                 set_base_offset(&mut produced.bytes, offset);
                 let batch = RecordBatch::beginning_of(&produced.bytes).expect("the batch was checked");
                 let checked =
@@ -412,7 +416,7 @@ impl PartitionLeader {
     }
 
     async fn find_and_read(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
-        if !(0..=self.writer.next_header().end_offset).contains(&offset) {
+        if !(0..=self.writer.next_header().end_offset.max(self.offset_floor)).contains(&offset) {
             // The consumer may have read more from a newer leader. It would lose its position.
             self.writer.confirm().await?;
             return Err(ResponseError::OffsetOutOfRange);

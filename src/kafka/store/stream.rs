@@ -1,7 +1,8 @@
 //! An engine's stream as a read-only partition. It shows only live records that the watermark covers.
 //!
-//! A record's offset is the index of its first entry. Dead records and control records leave gaps, as compaction does
-//! in Kafka. Every node computes the same from its own log, so the partition needs no state.
+//! A record's offset is the index of its first entry, unless a restore has [raised](super::raise) it. Dead records and
+//! control records leave gaps, as compaction does in Kafka. Every node computes the same from its own log, so the
+//! partition needs no state of its own.
 //!
 //! The partition ends at its first undecided entry. Only the leader that has appended that entry may name it as the
 //! end, because a later leader's watermark can lag behind the watermark that clients have seen. A new leader cuts the
@@ -9,6 +10,7 @@
 
 use kafka_protocol::ResponseError;
 
+use super::raise::StreamOffsets;
 use super::ring::{LogEntry, ShardClient};
 use super::{FetchedBatches, FoundOffset, OffsetQuery};
 use crate::kafka::KafkaResult;
@@ -24,6 +26,7 @@ use crate::watermark::{ControlRecord, Visibility};
 /// A stream, with the watermark and the closed epochs of one moment.
 pub(in crate::kafka) struct StreamPartition {
     shard: ShardClient,
+    offsets: StreamOffsets,
     watermark: Stamp,
     open: Epoch,
     /// The last live stamps of the closed epochs that the node remembers.
@@ -43,10 +46,10 @@ fn timestamp_of(stamp: Stamp) -> i64 {
 }
 
 impl StreamPartition {
-    pub(in crate::kafka) fn new(shard: ShardClient, table: &WatermarkTable) -> StreamPartition {
+    pub(in crate::kafka) fn new(shard: ShardClient, table: &WatermarkTable, offsets: StreamOffsets) -> StreamPartition {
         // The watermark comes first. One of a later epoch would cover the dead records of `open`.
         let (watermark, open) = (table.watermark(), table.open_epoch());
-        StreamPartition { shard, watermark, open, epoch_ends: table.epoch_ends(Epoch(0), open).collect() }
+        StreamPartition { shard, offsets, watermark, open, epoch_ends: table.epoch_ends(Epoch(0), open).collect() }
     }
 
     /// Returns `None` for an epoch whose end the node has forgotten.
@@ -60,9 +63,11 @@ impl StreamPartition {
     }
 
     pub(super) async fn fetch(&self, offset: i64, bytes_max: usize) -> KafkaResult<FetchedBatches> {
-        let index = u64::try_from(offset).ok().filter(|index| *index <= INDEX_MAX);
-        let from = Index(index.ok_or(ResponseError::OffsetOutOfRange)?.max(1));
-        let start_offset = self.shard.first_index().await?.0 as i64;
+        let from = self.offsets.index_of(offset).max(Index(1));
+        if offset < 0 || from.0 > INDEX_MAX {
+            return Err(ResponseError::OffsetOutOfRange);
+        }
+        let start_offset = self.offsets.offset_of(self.shard.first_index().await?);
         Ok(FetchedBatches { start_offset, ..self.read(from, bytes_max).await? })
     }
 
@@ -79,19 +84,28 @@ impl StreamPartition {
                 return Err(ResponseError::OffsetOutOfRange);
             }
         }
-        let (mut batch, mut parts, mut scanned_bytes) = (BatchBuilder::new(from.0 as i64), Assembler::default(), 0);
+        let mut batch = BatchBuilder::new(self.offsets.offset_of(from));
+        let (mut parts, mut scanned_bytes) = (Assembler::default(), 0);
+        let next_history = self.offsets.next_history(from);
         loop {
             // A new leader's commit index can lag, too. A consumer would take too low an end for the end of its input.
             let is_current = page.entries.last().is_some_and(|entry| entry.header.term == status.term.0);
-            let end = if is_current { page.commit } else { page.commit.max(status.last.index) }.next().0 as i64;
+            let end = if is_current { page.commit } else { page.commit.max(status.last.index) };
+            let end = self.offsets.offset_of(end.next());
             for entry in &page.entries {
+                let index = Index(entry.header.index);
+                // The offsets of two histories are too far apart for one batch.
+                if Some(index) == next_history {
+                    batch.cover(self.offsets.offset_of(index.previous()));
+                    return Ok(fetched(batch, end, true));
+                }
                 // A record that is incomplete at the limit begins the next batch.
                 scanned_bytes += RECORD_HEADER_BYTES + entry.payload.len();
                 if bytes_max == 0 || scanned_bytes > bytes_max && batch.has_offsets() {
                     return Ok(fetched(batch, end, bytes_max > 0));
                 }
                 if !self.add(entry, &mut parts, &mut batch)? {
-                    let end = if entry.header.term == status.term.0 { entry.header.index as i64 } else { end };
+                    let end = if entry.header.term == status.term.0 { self.offsets.offset_of(index) } else { end };
                     return Ok(fetched(batch, end, false));
                 }
             }
@@ -104,7 +118,7 @@ impl StreamPartition {
 
     /// Adds the stream's next entry to a batch. Returns false if the watermark has not reached it.
     fn add(&self, entry: &LogEntry, parts: &mut Assembler, batch: &mut BatchBuilder) -> KafkaResult<bool> {
-        let (index, stamp) = (entry.header.index as i64, stamp_of(entry));
+        let (index, stamp) = (Index(entry.header.index), stamp_of(entry));
         let live = match stamp.map_or(Some(Visibility::Dead), |stamp| self.visibility(stamp)) {
             None => return Err(ResponseError::OffsetOutOfRange),
             Some(Visibility::Undecided) => return Ok(false),
@@ -114,14 +128,19 @@ impl StreamPartition {
         let record = match parts.push(&RecordRef { header: entry.header, payload: &entry.payload }) {
             Ok(AssembledRecord::Nothing) => None,
             Ok(AssembledRecord::Entry) => Some((index, &entry.payload[..])),
-            Ok(AssembledRecord::Parts { first }) => Some((first.0 as i64, parts.bytes())),
+            Ok(AssembledRecord::Parts { first }) => Some((first, parts.bytes())),
             Err(_) => return Err(ResponseError::CorruptMessage),
         };
-        if let (Some(stamp), Some((offset, value))) = (live, record) {
-            batch.push(offset, timestamp_of(stamp), value, ("epoch", &stamp.epoch.0.to_string()));
+        if let (Some(stamp), Some((first, value))) = (live, record) {
+            batch.push(
+                self.offsets.offset_of(first),
+                timestamp_of(stamp),
+                value,
+                ("epoch", &stamp.epoch.0.to_string()),
+            );
         }
         if !parts.is_incomplete() {
-            batch.cover(index);
+            batch.cover(self.offsets.offset_of(index));
         }
         Ok(true)
     }
@@ -149,12 +168,11 @@ impl StreamPartition {
         {
             return Err(ResponseError::LeaderNotAvailable);
         }
+        let offset = self.offsets.offset_of(index);
         Ok(match (query, live) {
             (OffsetQuery::Timestamp(_), None) => FoundOffset::NONE,
-            (OffsetQuery::Timestamp(_), Some(stamp)) => {
-                FoundOffset { offset: index.0 as i64, timestamp: timestamp_of(stamp) }
-            }
-            _ => FoundOffset::at(index.0 as i64),
+            (OffsetQuery::Timestamp(_), Some(stamp)) => FoundOffset { offset, timestamp: timestamp_of(stamp) },
+            _ => FoundOffset::at(offset),
         })
     }
 }

@@ -18,6 +18,7 @@ use crate::backup::series::BackupSeries;
 use crate::backup::{Backup, BackupError, BackupImage, Moment};
 use crate::checkpoint::{self, Adoption, CheckpointStore};
 use crate::config::Config;
+use crate::kafka::AlignedCatalog;
 use crate::log::record::{self, RecordKind, WriterState};
 use crate::log::restore::{RestoreFailure, ShardCopy};
 use crate::logging::{Level, log};
@@ -224,13 +225,15 @@ fn find_purpose(image: &BackupImage, shard: ShardId) -> Result<Option<Purpose>, 
 fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<(), String> {
     let RestorePlan { image, config, .. } = plan;
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(|error| error.to_string())?;
+    let raise = image.catalog.as_ref().and_then(AlignedCatalog::raise_offsets);
+    let raise = raise.as_ref();
     if may_format && !claims.are_blank() {
-        check_overwrite(plan, &claims).map_err(|what| format!("no device was changed, because {what}"))?;
+        check_overwrite(plan, &claims, raise).map_err(|what| format!("no device was changed, because {what}"))?;
     }
     image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        let written = write_log(config, lane, &devices, |shard| Ok(open_shard(image, shard)));
+        let written = write_log(config, lane, &devices, |shard| Ok(open_raised(image, shard, raise)));
         written.map_err(|failure| describe_failure(plan, failure))?;
     }
     super::store::charters::write_restored(config, &image.charters())
@@ -247,12 +250,16 @@ fn describe_failure(plan: &RestorePlan, failure: RestoreFailure) -> String {
 }
 
 /// Checks that the restore will succeed, because a used device may hold the only better copy of the data.
-fn check_overwrite(plan: &RestorePlan, claims: &ClaimedDevices) -> Result<(), String> {
+fn check_overwrite(
+    plan: &RestorePlan,
+    claims: &ClaimedDevices,
+    raise: Option<&(ShardId, Vec<u8>)>,
+) -> Result<(), String> {
     let RestorePlan { image, config, .. } = plan;
     for lane in (0..config.lanes).map(LaneId) {
         let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
         if mib < plan.enough_mib {
-            rehearse_log(config, lane, mib, claims.block_bytes(), |shard| Ok(open_shard(image, shard)))
+            rehearse_log(config, lane, mib, claims.block_bytes(), |shard| Ok(open_raised(image, shard, raise)))
                 .map_err(|failure| describe_failure(plan, failure))?;
         }
     }
@@ -264,6 +271,17 @@ fn open_shard(image: &BackupImage, shard: ShardId) -> ShardCopy<impl Iterator<It
     let held = ((shard.0 as usize) < image.backup.shard.len()).then_some(shard);
     let (before, state) = held.map(|shard| image.base(shard)).unwrap_or_default();
     ShardCopy { before, state: state.to_vec(), pieces: held.into_iter().flat_map(|shard| image.pieces(shard)) }
+}
+
+/// Like [`open_shard`], with the entry that raises Kafka's offsets at the end of its shard.
+fn open_raised(
+    image: &BackupImage,
+    shard: ShardId,
+    raise: Option<&(ShardId, Vec<u8>)>,
+) -> ShardCopy<impl Iterator<Item = Result<Vec<u8>, String>>> {
+    let ShardCopy { before, state, pieces } = open_shard(image, shard);
+    let added = raise.filter(|(catalog, _)| *catalog == shard).map(|(_, entry)| Ok(entry.clone()));
+    ShardCopy { before, state, pieces: pieces.chain(added) }
 }
 
 fn check_name(backup: &Backup, config: &Config) -> Result<(), String> {
