@@ -28,7 +28,8 @@ impl ProducerIds {
     /// `random` keeps ids apart even if the node restarts with an earlier time.
     pub(in crate::kafka) fn next(&self, node: NodeId, now_ms: u64, random: u64) -> i64 {
         self.last.update(|last| (last + 1).max(now_ms << SERIAL_BITS | random >> (u64::BITS + 1 - SERIAL_BITS)));
-        (self.last.get() << NODE_BITS | u64::from(node.0) % (1 << NODE_BITS)).cast_signed() & i64::MAX
+        let node = u64::from(node.0) % (1 << NODE_BITS);
+        ((self.last.get() << NODE_BITS) | node).cast_signed() & i64::MAX
     }
 }
 
