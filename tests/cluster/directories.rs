@@ -204,7 +204,8 @@ fn clients_tell_two_foundings_apart() {
     for node in emptied {
         cluster.start(node).unwrap();
     }
-    let second = await_founding(&cluster, emptied[0]);
+    // A node that has not joined yet would accept the survivor's connection.
+    let [second, _] = emptied.map(|node| await_founding(&cluster, node));
     let names_both = |text: String| text.contains(&first) && text.contains(&second);
     crate::wait_for("the running client refuses the second cluster", || {
         early.status(emptied[0], ShardId(0), PATIENCE).is_err_and(|error| names_both(error.to_string()))

@@ -122,7 +122,11 @@ fn running_nodes_repair_a_lost_sector_each_and_survive_a_rolling_restart() {
     restart_whole(&mut cluster, &mut ledger);
 }
 
+/// Freezes all nodes first, because the others would begin an election when the leader's process ends.
 fn kill_all(cluster: &mut Cluster) {
+    for node in cluster.ids() {
+        cluster.signal(node, rustix::process::Signal::STOP).unwrap();
+    }
     for node in cluster.ids() {
         cluster.kill(node).unwrap();
     }

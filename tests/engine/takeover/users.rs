@@ -191,6 +191,8 @@ fn checkpoints_pass_between_users_and_nodes() {
 
     // A removal fails if the running node adds a file meanwhile.
     wait_for("the removal of the checkpoints", || fs::remove_dir_all(deployment.checkpoints(2)).is_ok());
-    wait_for("a fetch", || deployment.cluster.log(NodeId(2)).contains("fetched a checkpoint"));
+    // The node may have fetched the imported checkpoint before.
+    let has_checkpoint = || CheckpointStore::new(deployment.checkpoints(2)).newest().is_ok_and(|it| it.is_some());
+    wait_for("a fetch", has_checkpoint);
     assert_eq!(deployment.start_engine(2).next_line(), "loaded 102");
 }
