@@ -65,7 +65,7 @@ fn release_spares_the_record_that_is_being_appended() {
     }
     bench.send(BOB, &[release(2, bench.lane.status(SHARD).unwrap().commit.0)]);
     assert_eq!(bench.await_commits(2), [1, 2]);
-    assert_eq!(bench.lane.context.log.shard(SHARD).released(), Index(1));
+    assert_eq!(bench.lane.context.log.shard(SHARD).released(), Index::ZERO);
 }
 
 #[test]

@@ -155,7 +155,10 @@ fn abandoned_state_is_finished_by_the_next_copy() {
     dead.read().unwrap();
     dead.save(&file).unwrap();
     let mut state = std::fs::read(file).unwrap();
+    // A stored state names neither its cluster, nor its founding in a first row.
     state[8..16].fill(0);
+    state[28] -= 1;
+    state.drain(32..56);
     let crc = plimsoll::types::crc32c(&state[4..]);
     state[..4].copy_from_slice(&crc.to_le_bytes());
     commit_part(client, marker, &state, 0..40);
