@@ -93,6 +93,13 @@ impl Requests {
             let is_enough = requests >= SUBMITS_PER_TURN_MAX || len_bytes >= SUBMIT_BYTES_PER_TURN_MAX;
             if is_enough { Flow::Stop } else { Flow::Continue }
         });
+        self.end_poll(cx, transport);
+        work + partial
+    }
+
+    /// Takes the trace of an engine that has ended, and disconnects the clients that have sent malformed requests.
+    #[inline(always)]
+    fn end_poll<P: Platform>(&mut self, cx: &mut Context<P>, transport: &mut P::ClientTransport) {
         // The transport keeps one trace, and a later poll may find the end of the next engine.
         if let Some(words) = transport.take_unfinished_apply() {
             cx.engines.unfinished.on_end(bytemuck::cast(words));
@@ -100,7 +107,6 @@ impl Requests {
         while let Some((client, malformed)) = self.malformed.pop() {
             transport.close(client, &alloc::format!("{malformed}"));
         }
-        work + partial
     }
 
     /// Processes the requests of a frame, without those accepted when it was offered before. Returns how many it
