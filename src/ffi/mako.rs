@@ -10,7 +10,7 @@ use super::Status;
 use super::barrier::{OutParam, ffi_call, path, slice, structure, text, write_text};
 use super::call_error::CallError;
 use super::node::NodeHandle;
-use crate::client::{Client, Submit};
+use crate::client::{CharterChange, Client, Submit};
 use crate::config::mako::{ConversionOptions, MakoConfig, consent, words};
 use crate::config::{Config, Reclaim};
 use crate::node::log_info;
@@ -351,7 +351,15 @@ pub unsafe extern "C" fn plimsoll_mako_run_prefer(mako: *const MakoHandle, run: 
         // SAFETY: as above.
         let (process, root) = unsafe { run.names()? };
         let (_, config, _) = handle.node_in_run(run, process, root)?;
-        submit_to(&config, config.shards - 1..config.shards, locale.to_string().as_bytes())
+        let last = config.shards - 1;
+        if run.has_snapshots {
+            // Only the newest call counts. Beside an engine, a shard that keeps plain records needs the new level.
+            let options = config.client_options();
+            let timeout = options.deadline;
+            let mut client = Client::connect(options).map_err(unknown)?;
+            client.change_charter(ShardId(last), CharterChange::DropOldest, timeout).map_err(unknown)?;
+        }
+        submit_to(&config, last..config.shards, locale.to_string().as_bytes())
     })
 }
 

@@ -289,6 +289,7 @@ int snapshots(const char *file) {
     last = 0;
     const auto wait = [&] {
         while (last != logs) std::this_thread::yield();
+        set_preferred_leader(0);
         std::printf("restored the tables up to log %u, and applied the others\n", restored.load());
         return has_gap || restored == 0 ? 40 : 0;
     };
