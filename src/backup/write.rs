@@ -196,6 +196,8 @@ impl Copy<'_> {
         let dropped = last_dropped(&base.bytes, shard)?;
         let is_base_ahead = StreamBase::decode(state).is_some_and(|stream| stream.scanned > end);
         let charter = output.charters[shard.0 as usize];
+        // Without streams, an engine writes plain records, and its checkpoints cover them.
+        let charter = if self.has_streams { charter } else { charter.without_sole_owner() };
         let is_continued = |covered: Index| covered >= dropped && covered > charter.foreign_through();
         let covered = covered.filter(|it| is_continued(*it) || charters::needs_checkpoint(&charter, end));
         let lacks_checkpoint = covered.is_some_and(|it| it < dropped) && charters::needs_checkpoint(&charter, dropped);

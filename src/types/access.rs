@@ -30,6 +30,8 @@ pub enum ClientKind {
     Plain,
     /// A state machine.
     Machine,
+    /// A program that is attached to the node's memory. No hello states this kind.
+    Ring,
 }
 
 impl Access {

@@ -194,6 +194,7 @@ fn nodes_move_one_after_the_other_without_consent_and_all_at_once_with_it() {
 #[test]
 fn moved_lone_node_needs_consent_once_and_keeps_its_records_and_charters() {
     let mut cluster = started("moved-lone-node", ClusterOptions { nodes: 1, ..stable() });
+    crate::way_back::await_level(&cluster, "0.2.0", &[]);
     commit(&cluster, "before the move");
     assert_done(&run(&cluster, &["charter", "--shard", "0", "--reclaim", "oldest", "--force"]));
     let charters = run(&cluster, &["charter"]).stdout;

@@ -244,5 +244,5 @@ fn status_names_the_shard_to_release_and_late_readers_learn_where_to_continue() 
 
     let output = run_with_input(b"a\n", &["append", "--config", &config, "--shard", "1", "--resume"]);
     let (_, errors) = output_texts(&output);
-    assert!(output.status.success() && errors.contains("locks those clients out"), "{errors}");
+    assert!(!output.status.success() && errors.contains("shard 1 takes no writer"), "{errors}");
 }

@@ -7,14 +7,13 @@ use plimsoll::client::ring::EngineStream;
 use plimsoll::client::{ClientOptions, Submit};
 use plimsoll::node::Node;
 
+use crate::nodes::{cluster_with_sockets, small};
 use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
 fn with_socket(name: &str, nodes: u32) -> Cluster {
     let shape = ClusterOptions { nodes, segment_mib: 8, capacity_mib: 32, ..ClusterOptions::default() };
-    let mut cluster = with_streams(name, shape);
-    cluster.reconfigure(NODE, |it| it.engine.socket = Some(it.data_dir.with_extension("engines"))).unwrap();
-    cluster
+    cluster_with_sockets(name, shape)
 }
 
 /// Starts the first node of a new cluster, and follows its shard.
@@ -145,7 +144,7 @@ fn running_client_uses_no_node_of_a_repeated_restore() {
 
 #[test]
 fn each_import_of_the_same_files_has_its_own_founding() {
-    let mut cluster = with_socket("history-imports", 3);
+    let mut cluster = with_streams("history-imports", ClusterOptions { segment_mib: 8, capacity_mib: 32, ..small() });
     let database = cluster.directory().join("database");
     std::fs::create_dir(&database).unwrap();
     std::fs::write(database.join("table"), "rows").unwrap();

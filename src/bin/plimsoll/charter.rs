@@ -168,7 +168,8 @@ pub(crate) fn explain_engine_cluster(client: &mut Client, shard: ShardId) -> Opt
     })
 }
 
-/// After a failed request, names the shard's owner and a free shard, unless the shard is open or has an `expected` purpose.
+/// After a failed request, names the shard's owner and a free shard. Prints nothing for an open shard, or for an
+/// `expected` purpose.
 pub(crate) fn name_owner(options: &ClientOptions, shard: ShardId, expected: &[Purpose]) {
     let mut options = options.clone();
     options.deadline = options.deadline.min(OWNER_TIMEOUT);

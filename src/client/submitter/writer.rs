@@ -26,10 +26,10 @@ pub enum WriterError {
     /// The writer has not opened. It may have replaced an earlier writer nevertheless.
     #[error("no writer was opened for shard {shard}: {}", describe(*.outcome))]
     NotOpened { shard: ShardId, outcome: SubmitOutcome },
-    /// The shard belongs to an engine or to a state machine.
+    /// The shard belongs to an engine, a state machine or plain records.
     #[error(
-        "shard {shard} takes no writer, because an engine or a state machine uses it; choose another shard, in a \
-         cluster without `engine.streams`"
+        "shard {shard} takes no writer, because it has another owner; choose a shard that `plimsoll charter` shows \
+         as open, in a cluster without `engine.streams`"
     )]
     Unsuitable { shard: ShardId },
     /// A leader of release 0.1.3 has a member that runs a release without writers, or keeps the way back to one.

@@ -117,9 +117,15 @@ impl Shard {
             }
             Request::Submit(submit) | Request::Shrink(submit) => {
                 let kind = cx.clients.kind(client);
-                // A local client without a kind is a part of the engine, as the simulator's probes are.
-                let is_engines =
-                    cx.streams.is_some() && (submit.timestamp.0 > 0 || kind == ClientKind::Unmarked && !is_remote());
+                let is_engines = cx.streams.is_some()
+                    && match kind {
+                        _ if submit.timestamp.0 > 0 => true,
+                        // The replica of a raw stream applies records without stamps, too. A takeover skips them.
+                        ClientKind::Ring => !cx.expects_takeover(),
+                        // The simulator's probes count as a part of the engine.
+                        ClientKind::Unmarked => !is_remote(),
+                        ClientKind::Plain | ClientKind::Machine => false,
+                    };
                 let record = if is_engines { ShardUse::Engine } else { ShardUse::record_of(kind) };
                 let stays_open = || self.keeper.stays_open(record, cx.log.shard(self.id).has_records());
                 if !cx.is_reserved(self.id) && (self.keeper.accepts(record) || cx.streams.is_none() && stays_open()) {
@@ -139,7 +145,7 @@ impl Shard {
             Request::Numbered(_) | Request::OpenWriter { .. } => ShardUse::Writer,
             Request::Charter { change: CharterChange::Claim, .. } => match cx.clients.kind(client) {
                 ClientKind::Machine => ShardUse::SoleClaim,
-                ClientKind::Plain | ClientKind::Unmarked => ShardUse::Claim,
+                _ => ShardUse::Claim,
             },
             Request::Release { through, .. } => {
                 let log = cx.log.shard(self.id);
@@ -198,7 +204,9 @@ impl Shard {
 impl<P: Platform> Context<P> {
     /// Passes a shard's rule to the log, and to the lanes of an engine.
     fn enforce_charter(&mut self, shard: ShardId, in_force: &Charter) {
-        let is_new = self.log.set_rule(shard, in_force.rule());
+        // Without checkpoints, plain records need no other rule. A new rule would pin the shard's first no-op again.
+        let charter = if self.streams.is_some() { *in_force } else { in_force.without_sole_owner() };
+        let is_new = self.log.set_rule(shard, charter.rule());
         let Some(streams) = &self.streams else { return };
         streams.table.set_taken(shard, !table::accepts_stream(in_force));
         if is_new {

@@ -370,7 +370,7 @@ impl RingClientTransport {
             let opened = if let ClientEvent::Opened(id) = event { Some(id) } else { None };
             let flow = sink(event);
             // No state machine uses a ring.
-            if opened.map_or(flow, |id| sink(ClientEvent::Marked(id, ClientKind::Plain))) == Flow::Stop {
+            if opened.map_or(flow, |id| sink(ClientEvent::Marked(id, ClientKind::Ring))) == Flow::Stop {
                 return events;
             }
         }

@@ -154,10 +154,13 @@ impl CharterRun {
             Request::Submit(submit) | Request::Numbered(submit) => &PAYLOAD[..submit.payload.len()],
             _ => &[],
         };
+        // Beside an engine, a held cluster has no shards for plain records, so the engine writes there.
+        let is_left_to_engine = self.simulator.plan.engine && self.simulator.plan.holding_node().is_some();
         let client = match request {
             Request::Release { .. } if shard == MACHINE => *self.random.pick(&[USER_CLIENT, UNMARKED_CLIENT]),
             _ if shard == MACHINE => MACHINE_CLIENT,
             _ if shard >= PARTITION && !payload.is_empty() => GATEWAY_CLIENT,
+            _ if is_left_to_engine => UNMARKED_CLIENT,
             _ => USER_CLIENT,
         };
         env.send_request(client, node, &request, payload);

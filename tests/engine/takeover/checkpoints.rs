@@ -270,12 +270,20 @@ fn checkpoint_follows_a_full_disk_and_is_backed_up_from_a_log_that_drops_its_old
 #[test]
 fn kafka_cannot_reserve_an_idle_stream() {
     let mut cluster = with_streams("takeover-reserved", small(1, 4));
+    // With bundles, only shard 0 is a stream.
+    cluster.reconfigure(NODE, |config| config.engine.bundles = false).unwrap();
     let members = [Member::start(&cluster, 1, |_| {})];
     commit(&members, 0, 1, 10);
+    let mut client = Client::connect(cluster.client_options()).unwrap();
+    wait_for("the last shard is a stream", || {
+        client.charter(ShardId(3), PATIENCE).unwrap().is_some_and(|it| it.purpose == plimsoll::types::Purpose::Takeover)
+    });
+    // This change returns only after the journal has the charter.
+    client.change_charter(ShardId(3), client::CharterChange::Keep, PATIENCE).unwrap();
     drop(members);
-    cluster.kill(NODE).unwrap();
     let reserve = |config: &mut plimsoll::node::Config| {
-        config.kafka.listen = Some("127.0.0.1:0".parse().unwrap());
+        // The node refuses the reservation before it listens.
+        config.kafka.listen = Some("127.0.0.1:9".parse().unwrap());
         config.kafka.shards = 2;
     };
     cluster.reconfigure(NODE, reserve).unwrap();

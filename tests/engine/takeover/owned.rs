@@ -171,17 +171,10 @@ fn leader_passes_the_entries_of_other_clients_between_its_own() {
     let takeover = &members[0].takeover;
     let mut stream = takeover.own_stream(SHARD).unwrap();
     let mut client = Client::connect(cluster.client_options()).unwrap();
-    // The shard refuses plain records from the network.
-    let mut ring = attach(|| Attachment::connect(socket(&cluster), options(&cluster, 8)));
     for _ in 0..20 {
         commit_owned(&members, &mut stream, b"own");
-        if cluster.config(NODE).engine.bundles {
-            // A change of the charter appends an entry.
-            client.change_charter(SHARD, client::CharterChange::Keep, PATIENCE).unwrap();
-        } else {
-            ring.submit(b"no stamp", Timestamp(0), Epoch(0), Acks::Quorum).unwrap();
-            drain(&mut ring);
-        }
+        // A change of the charter appends an entry.
+        client.change_charter(SHARD, client::CharterChange::Keep, PATIENCE).unwrap();
         takeover.confirm_read(PATIENCE).unwrap();
     }
     assert_eq!(members[0].digest().crc, crc32c::crc32c(&b"own".repeat(20)));

@@ -3,7 +3,7 @@
 use super::ShardKeeper;
 use super::rule::{self, KeepFacts};
 use super::table::{Ruling, ShardOwner, ShardUse};
-use crate::types::{Charter, ClusterLevel, Index, Purpose};
+use crate::types::{Charter, ClusterLevel, Index, KeepRule, Purpose};
 use crate::wire::client::{BusyReason, CharterChange, Outcome};
 
 impl ShardKeeper {
@@ -55,7 +55,7 @@ impl ShardKeeper {
             Ruling::Takes
                 if matches!(usage, ShardUse::Plain | ShardUse::Unmarked) && !can_keep_plain_records(facts) =>
             {
-                admit_unkept(usage, facts).map(|()| None)
+                admit_unkept(usage, self.in_force().rule(), facts).map(|()| None)
             }
             Ruling::Takes => {
                 let taken = self.take(usage, facts)?;
@@ -148,9 +148,10 @@ fn can_keep_plain_records(facts: &KeepFacts) -> bool {
 }
 
 /// Decides on a plain record that no charter can protect.
-fn admit_unkept(usage: ShardUse, facts: &KeepFacts) -> Result<(), Outcome> {
-    if usage == ShardUse::Unmarked && facts.level < ClusterLevel::Own && !facts.expects_takeover() {
-        // A program of the last release goes on during the upgrade. Its first record after that takes the shard.
+fn admit_unkept(usage: ShardUse, rule: KeepRule, facts: &KeepFacts) -> Result<(), Outcome> {
+    // A program of the last release goes on during the upgrade. Its first record after that takes the shard.
+    let is_earlier = usage == ShardUse::Unmarked && facts.level < ClusterLevel::Own && !facts.expects_takeover();
+    if is_earlier || rule == KeepRule::Oldest {
         Ok(())
     } else if !facts.is_registry && facts.stated_level == ClusterLevel::Own {
         // A new cluster rises within a few heartbeats.

@@ -77,7 +77,7 @@ impl ShardOwner {
         use Ruling::{No, Takes, Unfit, Yes};
         #[rustfmt::skip]
         const TABLE: [[Ruling; 8]; 14] = [
-            //                    Nobody Plain  Writer Machine Mixed  Stream Takeover Kafka
+            //                    Open   Plain  Writer Machine Mixed  Stream Takeover Kafka
             /* Plain          */ [Takes, Yes,   No,    No,     Yes,   No,    No,      No],
             /* Command        */ [Takes, No,    No,    Yes,    Yes,   No,    No,      No],
             /* Unmarked       */ [Takes, Yes,   No,    Yes,    Yes,   Yes,   No,      No],
@@ -102,7 +102,7 @@ impl ShardUse {
     #[inline]
     pub(crate) fn record_of(kind: ClientKind) -> ShardUse {
         match kind {
-            ClientKind::Plain => ShardUse::Plain,
+            ClientKind::Plain | ClientKind::Ring => ShardUse::Plain,
             ClientKind::Machine => ShardUse::Command,
             ClientKind::Unmarked => ShardUse::Unmarked,
         }
