@@ -448,10 +448,11 @@ impl Change {
 
     /// Brings the change of a shard forward.
     fn advance(&mut self, shard: ShardId, change: MemberChange, before: Progress) -> Result<Progress, CommandError> {
-        let is_accepted = match change {
-            MemberChange::Set { voters, learners } if shard == ShardId(0) => self.check_rivals((voters, learners))?,
-            _ => Some(false),
+        let requested = match change {
+            MemberChange::Set { voters, learners } if shard == ShardId(0) => Some((voters, learners)),
+            _ => None,
         };
+        let is_accepted = requested.map_or(Ok(Some(false)), |requested| self.check_rivals(requested))?;
         let answer = match (before, change) {
             (Progress::Complete, _) => return Ok(before),
             _ if is_accepted.is_none() && Instant::now() < self.until => return Ok(before),
@@ -496,6 +497,13 @@ impl Change {
         }
         let is_missing = matches!(change, MemberChange::Replace(node) if self.status.absent().contains(node));
         self.has_changed |= is_missing || matches!(change, MemberChange::Set { .. }) && !self.status.is_settled;
+        // A status does not name the settled members, and another command may have set them since the check above.
+        if let Some(requested) = requested
+            && self.status.is_settled
+            && self.check_rivals(requested)? != Some(true)
+        {
+            return Ok(Progress::Unasked);
+        }
         Ok(match (self.status.is_settled, is_missing) {
             (false, _) => Progress::Begun,
             // The request was lost with its leader.
