@@ -253,6 +253,8 @@ enum plimsoll_status
     // Outcome: not in the log, because an earlier record of this client and shard has failed. Submit the failed
     // records again in their order. See plimsoll_client_set_strict_order.
     PLIMSOLL_WITHDRAWN = 20,
+    // Outcome: rejected, the record is too long for the node's log. Split it, or raise `log.capacity_mib`.
+    PLIMSOLL_TOO_LONG = 21,
     // A pointer is null that must not be.
     PLIMSOLL_NULL_ARGUMENT = -2,
     // A number is out of range, or the handle was inherited over fork.

@@ -68,6 +68,11 @@ fn settings(name: &str) -> Vec<String> {
 }
 
 #[test]
+fn directory_of_the_engines_socket_outlives_the_node() {
+    assert!(settings("plimsoll").contains(&"RuntimeDirectoryPreserve=yes".to_owned()));
+}
+
+#[test]
 fn templates_differ_from_their_units_only_in_the_places_of_each_cluster() {
     for name in ["plimsoll", "plimsoll-engine"] {
         let template = settings(&format!("{name}@"));

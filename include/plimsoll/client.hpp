@@ -20,10 +20,10 @@ namespace plimsoll {
 class Reader {
   public:
     /// Returns the next record, or nothing if none commits in time. Its bytes are valid until the next call.
-    std::optional<plimsoll_record> next(std::chrono::microseconds timeout = {}) {
+    std::optional<plimsoll_record> next(Timeout timeout = {}) {
         plimsoll_record record{};
         bool found = false;
-        check(plimsoll_reader_next(reader_.get(), std::max<int64_t>(timeout.count(), 0), &record, &found));
+        check(plimsoll_reader_next(reader_.get(), timeout.microseconds(), &record, &found));
         return found ? std::optional(record) : std::nullopt;
     }
 
@@ -56,11 +56,11 @@ class TransactionReader {
   public:
     /// Returns the next transaction, or nothing if none becomes safe in time. Its bytes are valid until the next call.
     /// Throws `TransactionsDropped` instead of skipping a transaction.
-    std::optional<plimsoll_transaction> next(std::chrono::microseconds timeout = {}) {
+    std::optional<plimsoll_transaction> next(Timeout timeout = {}) {
         plimsoll_transaction transaction{};
         bool found = false;
         const plimsoll_status status =
-            plimsoll_transactions_next(get(), std::max<int64_t>(timeout.count(), 0), &transaction, &found);
+            plimsoll_transactions_next(get(), timeout.microseconds(), &transaction, &found);
         if (status == PLIMSOLL_COMPACTED) throw TransactionsDropped(transaction.stamp);
         check(status);
         return found ? std::optional(transaction) : std::nullopt;
@@ -70,9 +70,9 @@ class TransactionReader {
     void seek(std::optional<plimsoll_stamp> from) { check(plimsoll_transactions_seek(get(), from ? &*from : nullptr)); }
 
     /// Returns the id of the cluster's history. Save it with your stamp, for `resume`.
-    uint64_t history(std::chrono::microseconds timeout) {
+    uint64_t history(Timeout timeout) {
         uint64_t id = 0;
-        check(plimsoll_transactions_history(get(), std::max<int64_t>(timeout.count(), 0), &id));
+        check(plimsoll_transactions_history(get(), timeout.microseconds(), &id));
         return id;
     }
 
@@ -112,8 +112,8 @@ class Writer {
     }
 
     /// Sends the submitted records, and waits until further records commit. Returns `committed()`.
-    uint64_t poll(std::chrono::microseconds timeout) {
-        check(plimsoll_writer_poll(get(), std::max<int64_t>(timeout.count(), 0), &committed_));
+    uint64_t poll(Timeout timeout) {
+        check(plimsoll_writer_poll(get(), timeout.microseconds(), &committed_));
         return committed_;
     }
 
@@ -177,10 +177,10 @@ class Client {
     }
 
     /// Sends the submitted records, and returns their next outcomes. The vector is valid until the next call.
-    const std::vector<plimsoll_completion> &poll(std::chrono::microseconds timeout) {
+    const std::vector<plimsoll_completion> &poll(Timeout timeout) {
         size_t count = 0;
         completions_.resize(COMPLETIONS_MAX);
-        check(plimsoll_client_poll(get(), std::max<int64_t>(timeout.count(), 0), completions_.data(), COMPLETIONS_MAX, &count));
+        check(plimsoll_client_poll(get(), timeout.microseconds(), completions_.data(), COMPLETIONS_MAX, &count));
         completions_.resize(count);
         return completions_;
     }
@@ -189,13 +189,13 @@ class Client {
     void release(uint32_t shard, uint64_t through) { check(plimsoll_client_release(get(), shard, through)); }
 
     /// Lets the engine beside a node save a checkpoint, and waits until that is durable.
-    void save_checkpoint(uint32_t node, std::chrono::microseconds timeout) {
-        check(plimsoll_client_save_checkpoint(get(), node, std::max<int64_t>(timeout.count(), 0)));
+    void save_checkpoint(uint32_t node, Timeout timeout) {
+        check(plimsoll_client_save_checkpoint(get(), node, timeout.microseconds()));
     }
 
     /// Replaces the tables of the engine beside `node` by the tables of the engine beside `source`, and waits for that.
-    void resync_engine(uint32_t node, uint32_t source, std::chrono::microseconds timeout) {
-        check(plimsoll_client_resync_engine(get(), node, source, std::max<int64_t>(timeout.count(), 0)));
+    void resync_engine(uint32_t node, uint32_t source, Timeout timeout) {
+        check(plimsoll_client_resync_engine(get(), node, source, timeout.microseconds()));
     }
 
     /// Opens the writer of a shard, which replaces the earlier writer.

@@ -37,6 +37,26 @@ class Error : public std::runtime_error {
     plimsoll_takeover_cause cause_ = plimsoll_last_takeover_cause();
 };
 
+/// The longest time for which a call waits. Every `std::chrono::duration` converts to it, and its `max()` never ends.
+class Timeout {
+  public:
+    Timeout() = default;
+
+    template <class Rep, class Period>
+    Timeout(std::chrono::duration<Rep, Period> time) {
+        // A conversion between integers would overflow.
+        const long double wanted = std::chrono::duration<long double, std::micro>(time).count();
+        if (wanted > 0) microseconds_ = wanted < LONGEST ? static_cast<uint64_t>(wanted) : LONGEST;
+    }
+
+    uint64_t microseconds() const { return microseconds_; }
+
+  private:
+    static constexpr uint64_t LONGEST = std::chrono::microseconds::max().count();
+
+    uint64_t microseconds_ = 0;
+};
+
 /// Throws unless the call has succeeded.
 inline void check(plimsoll_status status) {
     if (status != PLIMSOLL_OK) throw Error(status);
@@ -135,10 +155,10 @@ class Stream {
     void follow(uint64_t from_index) { check(plimsoll_follow(get(), from_index)); }
 
     /// Returns the next events, at most 64. The vector and its records are valid until the next call.
-    const std::vector<plimsoll_event> &poll(std::chrono::microseconds timeout) {
+    const std::vector<plimsoll_event> &poll(Timeout timeout) {
         events_.resize(64);
         size_t count = 0;
-        const plimsoll_status status = plimsoll_poll(get(), events_.data(), events_.size(), std::max<int64_t>(timeout.count(), 0), &count);
+        const plimsoll_status status = plimsoll_poll(get(), events_.data(), events_.size(), timeout.microseconds(), &count);
         events_.resize(count);
         check(status);
         return events_;
@@ -178,11 +198,11 @@ class Replica {
     }
 
     /// Returns the next records, at most 256. The vector and the records are valid until the next call.
-    const std::vector<plimsoll_replayed_record> &poll(std::chrono::microseconds timeout) {
+    const std::vector<plimsoll_replayed_record> &poll(Timeout timeout) {
         records_.resize(256);
         size_t count = 0;
         const plimsoll_status status =
-            plimsoll_replica_poll(get(), records_.data(), records_.size(), std::max<int64_t>(timeout.count(), 0), &count);
+            plimsoll_replica_poll(get(), records_.data(), records_.size(), timeout.microseconds(), &count);
         records_.resize(count);
         check(status);
         return records_;

@@ -404,17 +404,16 @@ class Takeover {
     plimsoll_fate fate(plimsoll_stamp stamp) const { return wait(stamp, std::chrono::microseconds(0)); }
 
     /// Waits until a submitted record is safe or dead. Returns PLIMSOLL_FATE_PENDING after the timeout.
-    /// For no timeout, pass microseconds::max(): the maximum of a longer unit overflows.
-    plimsoll_fate wait(plimsoll_stamp stamp, std::chrono::microseconds timeout = std::chrono::microseconds::max()) const {
+    plimsoll_fate wait(plimsoll_stamp stamp, Timeout timeout = std::chrono::microseconds::max()) const {
         plimsoll_fate fate = PLIMSOLL_FATE_UNKNOWN;
-        check(plimsoll_takeover_wait(get(), stamp, microseconds(timeout), &fate));
+        check(plimsoll_takeover_wait(get(), stamp, timeout.microseconds(), &fate));
         return fate;
     }
 
     /// Waits like `wait`, but only until the record is replicated and lives, not until it is applied. A callback may call it.
-    plimsoll_fate wait_for_log(plimsoll_stamp stamp, std::chrono::microseconds timeout = std::chrono::microseconds::max()) const {
+    plimsoll_fate wait_for_log(plimsoll_stamp stamp, Timeout timeout = std::chrono::microseconds::max()) const {
         plimsoll_fate fate = PLIMSOLL_FATE_UNKNOWN;
-        check(plimsoll_takeover_wait_for_log(get(), stamp, microseconds(timeout), &fate));
+        check(plimsoll_takeover_wait_for_log(get(), stamp, timeout.microseconds(), &fate));
         return fate;
     }
 
@@ -430,8 +429,8 @@ class Takeover {
     /// Waits until the tables hold every record that any engine had applied or reported as safe before this call. A read
     /// that begins afterwards is linearizable, also on a follower. Returns false after the timeout; throws if the takeover
     /// has ended.
-    [[nodiscard]] bool confirm_read(std::chrono::microseconds timeout) const {
-        const plimsoll_status status = plimsoll_takeover_confirm_read(get(), microseconds(timeout));
+    [[nodiscard]] bool confirm_read(Timeout timeout) const {
+        const plimsoll_status status = plimsoll_takeover_confirm_read(get(), timeout.microseconds());
         if (status != PLIMSOLL_BUSY) check(status);
         return status == PLIMSOLL_OK;
     }
@@ -458,9 +457,9 @@ class Takeover {
     std::optional<uint32_t> leading() const { return wait_until_leading(std::chrono::microseconds(0)); }
 
     /// Waits until the engine leads, and returns the epoch. Returns nothing after the timeout, or if the takeover has ended.
-    std::optional<uint32_t> wait_until_leading(std::chrono::microseconds timeout) const {
+    std::optional<uint32_t> wait_until_leading(Timeout timeout) const {
         uint32_t epoch = 0;
-        const plimsoll_status status = plimsoll_takeover_leading(get(), microseconds(timeout), &epoch);
+        const plimsoll_status status = plimsoll_takeover_leading(get(), timeout.microseconds(), &epoch);
         if (status == PLIMSOLL_NOT_LEADER) return std::nullopt;
         check(status);
         return epoch;
@@ -533,7 +532,7 @@ class Takeover {
     }
 
     /// Stops in an orderly way. Throws if the takeover has failed, or if records are left without a fate.
-    void stop(std::chrono::microseconds timeout = std::chrono::seconds(5)) { check(plimsoll_takeover_stop(get(), microseconds(timeout))); }
+    void stop(Timeout timeout = std::chrono::seconds(5)) { check(plimsoll_takeover_stop(get(), timeout.microseconds())); }
 
     plimsoll_takeover *get() const { return takeover_; }
 
@@ -544,10 +543,6 @@ class Takeover {
         const plimsoll_status status = plimsoll_takeover_try_submit(get(), stream, epoch, parts, count, &stamp);
         if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
         return status;
-    }
-
-    static uint64_t microseconds(std::chrono::microseconds timeout) {
-        return timeout.count() < 0 ? 0 : static_cast<uint64_t>(timeout.count());
     }
 
     plimsoll_takeover *takeover_ = nullptr;

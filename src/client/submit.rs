@@ -46,6 +46,7 @@ pub struct Completion {
 /// The outcome of a submit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
+#[non_exhaustive]
 pub enum SubmitOutcome {
     /// The record has the acknowledgements that its submit asked for. Only with [`Acks::Quorum`] is it committed. With
     /// [`Acks::Leader`] it may be on one disk, and with [`Acks::None`] on none: a change of leader can still lose it.
@@ -58,6 +59,8 @@ pub enum SubmitOutcome {
     Busy(BusyReason),
     /// Rejected: the node's log is full.
     LogFull,
+    /// Rejected: the record is too long for the node's log, which is sure to make room only for `max_bytes`.
+    TooLong { max_bytes: u32 },
     /// May be in the log: the connection or the leadership was lost before an answer, and the log could not be read in
     /// time to find out, or has dropped the entries in question.
     Unknown,
@@ -119,6 +122,7 @@ impl From<Outcome> for SubmitOutcome {
             Outcome::NotLeader { leader } => SubmitOutcome::NotLeader { leader },
             Outcome::Busy(reason) => SubmitOutcome::Busy(reason),
             Outcome::LogFull => SubmitOutcome::LogFull,
+            Outcome::TooLong { max_bytes } => SubmitOutcome::TooLong { max_bytes },
             Outcome::Unknown => SubmitOutcome::Unknown,
             // The last two are answers to other requests.
             Outcome::Invalid | Outcome::Accepted | Outcome::Compacted { .. } => SubmitOutcome::Invalid,
@@ -169,6 +173,11 @@ impl fmt::Display for SubmitOutcome {
                     "rejected: the log is full; release old entries with `plimsoll release`, or raise log.capacity_mib"
                 )
             }
+            SubmitOutcome::TooLong { max_bytes } => write!(
+                f,
+                "rejected: the record is too long for a log that takes at most {max_bytes} bytes in one record; split \
+                 the record, or raise log.capacity_mib"
+            ),
             SubmitOutcome::Unknown => {
                 write!(f, "unknown: the leader was lost before it answered; the record may be in the log, now or later")
             }

@@ -10,7 +10,7 @@ use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRe
 use super::brake::SubmitAllowance;
 use super::fates::FateBoard;
 use super::latency::SafeLatencies;
-use super::ledger::{ApplierTask, Ledger};
+use super::ledger::{ApplierTask, Ledger, StopCall};
 use super::locks::lock;
 use super::options::LeadershipOptions;
 use super::port::StreamPort;
@@ -436,11 +436,14 @@ impl<E: Engine> Applier<E> {
     }
 
     fn stop_leading(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
-        if self.announced.take().is_none() {
-            return Ok(());
-        }
-        let cause = if lock(&state.ledger).is_stopping { StopCause::Stopping } else { StopCause::Lost };
-        self.engine.stop_leading(cause).map_err(|error| TakeoverError::of_function("stop_leading", &error))
+        let Some(epoch) = self.announced.take() else { return Ok(()) };
+        let mut ledger = lock(&state.ledger);
+        let cause = if ledger.is_stopping { StopCause::Stopping } else { StopCause::Lost };
+        ledger.stop_call = Some(StopCall { epoch, seen_at: None });
+        drop(ledger);
+        let stopped = self.engine.stop_leading(cause);
+        lock(&state.ledger).stop_call = None;
+        stopped.map_err(|error| TakeoverError::of_function("stop_leading", &error))
     }
 
     /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.

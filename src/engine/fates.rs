@@ -4,7 +4,7 @@
 //! writer that was preempted.
 
 use core::fmt;
-use core::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
 use crossbeam_utils::CachePadded;
 
@@ -13,6 +13,9 @@ use crate::types::{Epoch, Stamp, Timestamp};
 
 /// The number of tenures whose records keep their fate.
 const TENURES_KEPT: usize = 1024;
+
+/// A number after all epochs.
+const ENDED: u64 = u64::MAX;
 
 /// The fates of the records of a tenure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +40,8 @@ struct DoubleBuffer<const N: usize> {
 pub(crate) struct FateBoard {
     /// The epoch in which the engine leads, plus 1.
     leading: AtomicU64,
-    has_ended: AtomicBool,
+    /// The fates of earlier epochs are not pending any more. [`ENDED`] once the takeover's threads have ended.
+    awaited_from: AtomicU64,
     /// The number of tenures that have begun. Tenure `n` is in place `n` modulo the number of places.
     begun: AtomicUsize,
     tenures: Box<[DoubleBuffer<3>]>,
@@ -102,7 +106,7 @@ impl Default for FateBoard {
     fn default() -> FateBoard {
         FateBoard {
             leading: AtomicU64::new(0),
-            has_ended: AtomicBool::new(false),
+            awaited_from: AtomicU64::new(0),
             begun: AtomicUsize::new(0),
             tenures: (0..TENURES_KEPT).map(|_| DoubleBuffer::new()).collect(),
             applied: CachePadded::new(DoubleBuffer::new()),
@@ -127,13 +131,13 @@ impl FateBoard {
     /// Whether the takeover's threads have ended, so that no further fate is decided.
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        self.has_ended.load(Ordering::Acquire)
+        self.awaited_from.load(Ordering::Acquire) == ENDED
     }
 
     /// Returns the fate of a record in the log, whether or not it is applied here.
     #[inline]
     pub(crate) fn log_fate(&self, stamp: Stamp) -> SubmitFate {
-        let undecided = self.undecided();
+        let undecided = self.undecided(stamp.epoch);
         match self.find(stamp.epoch) {
             None => SubmitFate::Unknown,
             Some((_, tenure)) if tenure.last_submitted.is_some_and(|last| stamp.timestamp > last) => {
@@ -148,7 +152,7 @@ impl FateBoard {
     /// Returns the fate of a record. A safe record is pending until it is in the tables.
     #[inline]
     pub(crate) fn fate(&self, stamp: Stamp) -> SubmitFate {
-        let undecided = self.undecided();
+        let undecided = self.undecided(stamp.epoch);
         match self.log_fate(stamp) {
             SubmitFate::Safe if self.applied() < stamp => undecided,
             fate => fate,
@@ -157,8 +161,9 @@ impl FateBoard {
 
     /// The fate of a record that is not decided. Read it before the record's state, which is final after the end.
     #[inline]
-    fn undecided(&self) -> SubmitFate {
-        if self.has_ended() { SubmitFate::Unknown } else { SubmitFate::Pending }
+    fn undecided(&self, epoch: Epoch) -> SubmitFate {
+        let is_awaited = u64::from(epoch.0) >= self.awaited_from.load(Ordering::Acquire);
+        if is_awaited { SubmitFate::Pending } else { SubmitFate::Unknown }
     }
 
     /// Returns the kept tenures with their numbers, the newest first.
@@ -200,9 +205,14 @@ impl FateBoard {
         self.applied.store([applied.epoch.0.into(), applied.timestamp.0]);
     }
 
+    /// Reports the undecided fates up to this epoch as unknown.
+    pub(super) fn end_waits_through(&self, epoch: Epoch) {
+        self.awaited_from.fetch_max(u64::from(epoch.0) + 1, Ordering::Release);
+    }
+
     #[cfg(feature = "client")]
     pub(super) fn end(&self) {
-        self.has_ended.store(true, Ordering::Release);
+        self.awaited_from.store(ENDED, Ordering::Release);
     }
 }
 

@@ -341,6 +341,7 @@ impl Leadership {
         state: &TakeoverState<impl StreamPort>,
         requests: &mut Vec<LeadershipRequest>,
     ) {
+        ledger.watch_stop_call(now, self.options.patience);
         let was_hung = self.lease.is_hung();
         let sample = self.lease.watch(now, &self.options, ledger, &state.progress, self.views[0].awaits_status);
         self.lease.watch_submits(sample.passed, &self.options, ledger, &state.streams);

@@ -28,6 +28,15 @@ pub(crate) enum ApplierTask {
     Applying,
 }
 
+/// A running call of `stop_leading`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StopCall {
+    /// The epoch of the tenure that has ended.
+    pub(crate) epoch: Epoch,
+    /// The time at which the leadership thread has first seen the call.
+    pub(crate) seen_at: Option<Time>,
+}
+
 /// The shared state of a takeover. A thread that holds its lock may lock a stream, but not the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
@@ -42,6 +51,7 @@ pub(crate) struct Ledger {
     /// The stream whose next entry the applier waits for, unless that is stream 0 or the applier makes progress.
     pub(crate) hindmost: Option<ShardId>,
     pub(crate) task: ApplierTask,
+    pub(crate) stop_call: Option<StopCall>,
     /// Whether the applier waits for an entry that its node has reported as damaged.
     pub(crate) awaits_repair: bool,
     /// The history of the tables. 0 until the node has told it.
@@ -81,6 +91,8 @@ pub(crate) struct Ledger {
     pub(crate) leader: Option<NodeId>,
     /// The largest part of a lane's log that cannot be overwritten, in thousandths.
     pub(crate) log_used_permille: u16,
+    /// The length of the longest record beside the entries of other owners. `None` if the node has not stated it.
+    pub(crate) record_bytes_max: Option<usize>,
     pub(crate) wants_lead: bool,
     /// Whether the program wants to know if the engine has caught up.
     pub(crate) wants_probe: bool,
@@ -167,6 +179,7 @@ impl Ledger {
         self.advice = answer.advice;
         self.spares = answer.spares;
         self.resync_order = answer.resync;
+        self.record_bytes_max = usize::try_from(answer.record_bytes_max).ok().filter(|max| *max > 0);
         self.serving = answer.serving.iter().next().map(|node| (node, answer.address));
     }
 
@@ -240,6 +253,15 @@ impl Ledger {
                 self.board.set_tenure(number, TenureFates { rest: SubmitFate::Unknown, ..tenure });
                 self.verdicts += 1;
             }
+        }
+    }
+
+    /// Ends the waits for the fates of a tenure whose `stop_leading` has run for `patience`. That call may be joining
+    /// a waiting thread, and no record is applied before it returns.
+    pub(crate) fn watch_stop_call(&mut self, now: Time, patience: Duration) {
+        if let Some(call) = self.stop_call.take_if(|call| now.since(*call.seen_at.get_or_insert(now)) >= patience) {
+            self.board.end_waits_through(call.epoch);
+            self.verdicts += 1;
         }
     }
 

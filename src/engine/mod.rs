@@ -180,6 +180,9 @@ pub trait Engine: Send + 'static {
     }
 
     /// Reports that submits in the last epoch are refused. Records that are still pending are applied later, or die.
+    ///
+    /// The call may join threads that wait for a fate. No record is applied meanwhile, so the pending fates become
+    /// [`SubmitFate::Unknown`] once the call has run for [`TakeoverOptions::patience`].
     fn stop_leading(&mut self, cause: StopCause) -> io::Result<()> {
         let _ = cause;
         Ok(())
@@ -273,7 +276,8 @@ pub enum SubmitFate {
     Safe,
     /// No engine ever applies the record, nor a later record of its epoch.
     Dead,
-    /// This takeover will not find out. It has ended, has missed the end of the epoch, or did not issue the stamp.
+    /// The record may be safe or dead. The takeover has ended, has missed the end of the epoch, or did not issue the
+    /// stamp. Or [`Engine::stop_leading`] has kept it from finding out.
     Unknown,
 }
 
@@ -294,7 +298,7 @@ pub enum SubmitRefusal {
     /// The engine has no such stream.
     #[error("stream {stream} does not exist; the engine has {streams}, counted from 0")]
     NoStream { stream: ShardId, streams: u32 },
-    /// The node's log might never have room for the record.
+    /// The node's log might never have room for the record, beside the records that other shards keep.
     #[error("the record has {len_bytes} bytes, but the log has room for at most {max}; raise `log.capacity_mib`")]
     ExceedsLog { len_bytes: usize, max: usize },
     /// A thread owns the stream: see [`Takeover::own_stream`].

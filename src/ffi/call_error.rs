@@ -56,6 +56,7 @@ const TEXTS: &[(Status, &CStr)] = &[
     (Status::EpochClosed, c"rejected: the record's epoch accepts no records"),
     (Status::Compacted, c"the node has dropped the requested entries"),
     (Status::Withdrawn, c"withdrawn: an earlier record of the shard has failed"),
+    (Status::TooLong, c"rejected: the record is too long for the log; split it, or raise log.capacity_mib"),
     (Status::NullArgument, c"a pointer is null that must not be"),
     (Status::BadArgument, c"a number is out of range, or the handle was inherited over fork"),
     (Status::BadUtf8, c"a string is not UTF-8"),

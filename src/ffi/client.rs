@@ -139,6 +139,7 @@ fn completion(outcome: SubmitOutcome, user_data: u64) -> Completion {
         SubmitOutcome::Withdrawn | SubmitOutcome::Busy(BusyReason::Earlier) => Status::Withdrawn,
         SubmitOutcome::Busy(_) => Status::Busy,
         SubmitOutcome::LogFull => Status::LogFull,
+        SubmitOutcome::TooLong { .. } => Status::TooLong,
         SubmitOutcome::Invalid | SubmitOutcome::Forbidden => Status::Invalid,
         SubmitOutcome::Stopping => Status::Stopping,
         SubmitOutcome::Behind { .. } => Status::Behind,

@@ -44,6 +44,8 @@ pub enum Status {
     /// Outcome: not in the log, because an earlier record of this client and shard has failed. Submit the failed
     /// records again in their order. See plimsoll_client_set_strict_order.
     Withdrawn = 20,
+    /// Outcome: rejected, the record is too long for the node's log. Split it, or raise `log.capacity_mib`.
+    TooLong = 21,
 
     /// A pointer is null that must not be.
     NullArgument = -2,

@@ -224,6 +224,7 @@ impl From<&Outcome> for Status {
             Outcome::NotLeader { .. } => Status::NotLeader,
             Outcome::Busy(_) => Status::Busy,
             Outcome::LogFull => Status::LogFull,
+            Outcome::TooLong { .. } => Status::TooLong,
             Outcome::Unknown => Status::Unknown,
             Outcome::Invalid => Status::Invalid,
             Outcome::Stopping => Status::Stopping,

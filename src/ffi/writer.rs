@@ -37,6 +37,7 @@ impl From<WriterError> for CallError {
             WriterError::Replaced { .. } => Status::EpochClosed,
             WriterError::Stalled { outcome, .. } | WriterError::NotOpened { outcome, .. } => match outcome {
                 SubmitOutcome::LogFull => Status::LogFull,
+                SubmitOutcome::TooLong { .. } => Status::TooLong,
                 SubmitOutcome::Forbidden | SubmitOutcome::Invalid => Status::Invalid,
                 _ => Status::Unknown,
             },

@@ -491,7 +491,9 @@ impl SimClients {
         let reported = match (outcome, acks) {
             (Outcome::Committed { id, .. }, Acks::Quorum) => ReportedOutcome::Committed(id),
             (Outcome::Committed { id, .. }, _) => ReportedOutcome::AcceptedWeakly(id),
-            (Outcome::NotLeader { .. } | Outcome::Busy(_) | Outcome::LogFull, _) => ReportedOutcome::Rejected,
+            (Outcome::NotLeader { .. } | Outcome::Busy(_) | Outcome::LogFull | Outcome::TooLong { .. }, _) => {
+                ReportedOutcome::Rejected
+            }
             (Outcome::Unknown | Outcome::Stopping, _) => ReportedOutcome::Unknown,
             (
                 Outcome::Invalid

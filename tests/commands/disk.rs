@@ -253,6 +253,16 @@ fn nodes_with_equal_full_disks_all_recover() {
     cluster.check_running().unwrap();
 }
 
+#[test]
+fn record_that_no_release_makes_room_for_is_called_too_long() {
+    let (_cluster, config) = cluster("too-long", &ClusterOptions { segment_mib: 8, capacity_mib: 32, ..small(1) });
+    let append = |len_bytes: usize| run_with_input(&vec![b'x'; len_bytes], &["append", "--config", &config]);
+    let (_, errors) = output_texts(&append(40 << 20));
+    let (_, limit) = errors.split_once("too long for a log that takes at most ").unwrap_or_else(|| panic!("{errors}"));
+    let output = append(limit.split(' ').next().unwrap().parse().unwrap());
+    assert_eq!(output.status.code(), Some(0), "{:?}", output_texts(&output));
+}
+
 fn lead_with_node_1(cluster: &mut Cluster) {
     let config = cluster.config_path(NODE_1).display().to_string();
     while cluster.await_leaders().unwrap() != [NODE_1] {

@@ -121,6 +121,14 @@ class Journal : public plimsoll::Engine {
     plimsoll::Takeover takeover;
 };
 
+void timeouts_saturate() {
+    const auto longest = static_cast<uint64_t>(std::chrono::microseconds::max().count());
+    CHECK(plimsoll::Timeout(std::chrono::hours::max()).microseconds() == longest);
+    CHECK(plimsoll::Timeout(std::chrono::milliseconds::max()).microseconds() == longest);
+    CHECK(plimsoll::Timeout(std::chrono::seconds::min()).microseconds() == 0);
+    CHECK(plimsoll::Timeout(3ms).microseconds() == 3000);
+}
+
 void null_pointers_are_rejected() {
     plimsoll_takeover *takeover = nullptr;
     const plimsoll_engine engine{};
@@ -384,6 +392,7 @@ void leadership_moves_on_request(char **configs) {
 
 int main(int argc, char **argv) try {
     if (argc != 7) return 2;
+    timeouts_saturate();
     null_pointers_are_rejected();
     unusable_nodes_are_rejected(argv[1]);
     {

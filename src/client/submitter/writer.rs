@@ -273,7 +273,10 @@ impl WriterQueue {
             return;
         }
         self.retry_at = now.plus(submitter.options.retry_pause);
-        let is_lasting = matches!(outcome, SubmitOutcome::LogFull | SubmitOutcome::Invalid | SubmitOutcome::Forbidden);
+        let is_lasting = matches!(
+            outcome,
+            SubmitOutcome::LogFull | SubmitOutcome::TooLong { .. } | SubmitOutcome::Invalid | SubmitOutcome::Forbidden
+        );
         if is_lasting || self.waiting_since.is_some_and(|since| now.since(since) >= submitter.options.deadline) {
             self.waiting_since = None;
             self.error = Some(submitter.refusal.take().unwrap_or_else(|| self.error_of(outcome)));

@@ -1,9 +1,11 @@
 //! The thread that connects a [`Leadership`] to the own node.
 
+use core::convert::Infallible;
 use core::task::Waker;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 
 use super::options::{ATTACH_PAUSE, NodeTarget};
-use super::retries::RetryLog;
+use super::retries::{RetryLog, check_mount};
 use super::{SharedTakeover, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Attachment, RingError};
@@ -94,9 +96,9 @@ impl LeadershipThread<'_> {
     /// Attaches again to a node in another process. The last step has ended the tenure.
     fn reattach(&mut self) -> Result<(), TakeoverError> {
         let shared = self.shared;
-        if matches!(shared.options.target, NodeTarget::Embedded(_)) {
+        let NodeTarget::Socket(socket) = &shared.options.target else {
             return Err(TakeoverErrorKind::NodeAway.error(NODE_ENDED));
-        }
+        };
         self.requests.clear();
         self.leadership.on_detached(&mut lock(&shared.state.ledger));
         while !shared.is_overdue() && !lock(&shared.state.ledger).may_end() {
@@ -106,6 +108,7 @@ impl LeadershipThread<'_> {
                 self.retries.clear();
                 return self.tie_lease();
             };
+            check_mount(socket)?;
             self.retries.report_attach(&error)?;
             std::thread::sleep(ATTACH_PAUSE);
         }
@@ -201,6 +204,15 @@ impl LeadershipThread<'_> {
             }
         });
         result.or_else(|error| self.retries.report_attach(&error))
+    }
+}
+
+/// Watches the last call of `stop_leading`, until the apply thread closes the channel.
+pub(super) fn outlast_applier(shared: &SharedTakeover, applier_end: &Receiver<Infallible>) {
+    while applier_end.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+        let mut ledger = lock(&shared.state.ledger);
+        ledger.watch_stop_call(shared.now(), shared.options.patience);
+        shared.signals.publish(ledger, &mut Vec::new());
     }
 }
 

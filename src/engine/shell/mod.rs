@@ -29,7 +29,7 @@ use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -54,6 +54,7 @@ use super::submits::SubmitPath;
 use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind};
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
+use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use crate::logging::{Level, log};
 use crate::os::affinity::Cores;
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
@@ -377,8 +378,23 @@ impl SharedTakeover {
         epoch: Epoch,
         parts: &[&[u8]],
     ) -> Result<Stamp, SubmitRefusal> {
+        let len_bytes = parts.iter().map(|part| part.len()).sum();
+        if len_bytes > ENTRY_PAYLOAD_BYTES_MAX {
+            self.check_long_record(len_bytes)?;
+        }
         self.state.admit(epoch)?;
         self.state.streams.submit(submitter, stream, epoch, parts).inspect(|stamp| self.on_submit(*stamp))
+    }
+
+    /// Refuses a record for which other shards leave no room. The node would reject it, which ends the epoch.
+    #[cold]
+    fn check_long_record(&self, len_bytes: usize) -> Result<(), SubmitRefusal> {
+        match lock(&self.state.ledger).record_bytes_max {
+            Some(max) if len_bytes > max && len_bytes <= RECORD_BYTES_MAX => {
+                Err(SubmitRefusal::ExceedsLog { len_bytes, max })
+            }
+            _ => Ok(()),
+        }
     }
 
     #[inline]
@@ -399,10 +415,12 @@ impl SharedTakeover {
             None
         });
         let shared = Arc::clone(&self);
+        let (applier_runs, applier_end) = mpsc::channel();
         let leadership = self.spawn("engine-lead", move || {
             shared.guard(|| LeadershipThread::new(&shared, rings).run());
             let _ = shared.final_watermark.set(lock(&shared.state.ledger).watermark);
             shared.apply_waker.wake();
+            leadership_thread::outlast_applier(&shared, &applier_end);
         });
         match leadership {
             Ok(leadership) => {
@@ -413,6 +431,7 @@ impl SharedTakeover {
                     drop(applying);
                     Ok(())
                 });
+                drop(applier_runs);
                 let _ = leadership.join();
             }
             Err(why) => self.fail(why),

@@ -3,6 +3,8 @@
 use core::fmt;
 use core::time::Duration;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::Instant;
 
 use crate::engine::{TakeoverError, TakeoverErrorKind};
@@ -64,6 +66,20 @@ impl RetryLog {
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }
+}
+
+/// Fails if the node's socket or its directory was deleted, and a mount still shows it. No later socket appears there.
+pub(super) fn check_mount(socket: &Path) -> Result<(), TakeoverError> {
+    let is_deleted = |path: &Path| path.metadata().is_ok_and(|found| found.nlink() == 0);
+    // Without a mount, only a look that overlaps the deletion finds the file.
+    let Some(stale) = socket.ancestors().take(2).find(|path| is_deleted(path) && is_deleted(path)) else {
+        return Ok(());
+    };
+    Err(TakeoverErrorKind::NodeAway.error(format!(
+        "cannot attach to the node again, because {} was deleted after it was mounted; restart the container, and \
+         mount a directory that stays while the node restarts",
+        stale.display()
+    )))
 }
 
 /// Returns the cause of a failed attempt to attach.

@@ -152,11 +152,13 @@ impl LaneRing {
 }
 
 impl LaneReply {
-    /// Returns the error for a reply that is not the wanted one. Clients retry after all but `OffsetOutOfRange`.
+    /// Returns the error for a reply that is not the wanted one. Clients retry after all but `OffsetOutOfRange` and
+    /// `MessageTooLarge`.
     fn error(&self) -> ResponseError {
         match self {
             LaneReply::Outcome(Outcome::Compacted { .. }) => ResponseError::OffsetOutOfRange,
             LaneReply::Outcome(Outcome::LogFull | Outcome::Busy(_)) => ResponseError::KafkaStorageError,
+            LaneReply::Outcome(Outcome::TooLong { .. }) => ResponseError::MessageTooLarge,
             _ => ResponseError::NotLeaderOrFollower,
         }
     }

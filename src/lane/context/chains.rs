@@ -23,7 +23,7 @@ impl SubmitChains {
 
     pub(super) fn on_rejected(&mut self, shard: ShardId, outcome: Outcome) {
         if self.intact.remove(&shard) {
-            let blames_record = matches!(outcome, Outcome::Invalid | Outcome::Behind { .. });
+            let blames_record = matches!(outcome, Outcome::Invalid | Outcome::TooLong { .. } | Outcome::Behind { .. });
             self.broken.insert(shard, if blames_record { Outcome::Busy(BusyReason::Earlier) } else { outcome });
         }
     }

@@ -173,6 +173,10 @@ impl Shard {
                 Ok(()) if batch_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),
                 Err(NoRoom::Full) => {
+                    let max_bytes = cx.log.space().record_bytes_max(self.id);
+                    if len_bytes > max_bytes as usize {
+                        return Err(Outcome::TooLong { max_bytes });
+                    }
                     cx.note_starved(stamp);
                     return Err(self.reject_log_full(cx, len_bytes));
                 }

@@ -319,6 +319,7 @@ impl Shard {
             diverged: cx.diverged_engines(&self.raft),
             serving: serving.into_iter().collect(),
             address: address.unwrap_or_default(),
+            record_bytes_max: cx.log.space().record_bytes_max(self.id).into(),
         }
     }
 }

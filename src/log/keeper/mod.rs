@@ -123,6 +123,10 @@ impl SpaceKeeper {
         if needs_more {
             self.search_again();
         }
+        // The engine learns of the room at once, although it may write nothing until then.
+        if matches!(event, RetentionEvent::Released(_)) && self.needed.has_engine {
+            self.needed.count_soon();
+        }
         self.note_changed(log, head);
         needs_more
     }
@@ -183,10 +187,14 @@ impl SpaceKeeper {
         let head = writer.head();
         let mut bytes = 0;
         let mut most_bytes = 0;
+        self.needed.lasting_bytes = 0;
         for (position, log) in shards.logs.iter_mut().enumerate() {
             self.update_state_room(log, head);
             let shard_bytes = log.count_needed();
             bytes += shard_bytes;
+            if log.retention.needs_release() || log.holds_state() {
+                self.needed.lasting_bytes += shard_bytes;
+            }
             if shard_bytes + log.need.state_room_bytes > most_bytes {
                 most_bytes = shard_bytes + log.need.state_room_bytes;
                 self.needed.blamed = position;

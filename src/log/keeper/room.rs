@@ -1,18 +1,20 @@
 //! Finds room for a record: [`crate::log::space::room`] must admit it, and a batch must have a place for it.
 
-use crate::limits::{ENTRY_BYTES_MAX, RECORD_HEADER_BYTES};
+use crate::limits::{ENTRY_BYTES_MAX, ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX, RECORD_HEADER_BYTES};
 use crate::log::events::NoRoom;
 use crate::log::format::record;
 use crate::log::keeper::view::{LogView, SpaceView};
 use crate::log::space::room::{FreeRoom, PATCH_EIGHTHS, PatchRoom, RecordClass, RoomFacts as _};
 use crate::log::write::head::Priority;
-use crate::types::ShardId;
+use crate::types::{KeepRule, ShardId};
 
 /// Bytes of a segment that the parts of a long record may leave unused, because a part lies within one segment.
 const SEGMENT_WASTE_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64 / 4;
 
+/// The limit on an engine's records changes in these steps, so that the entries of elections do not move it.
+const LIMIT_STEP_BYTES: u64 = 64 << 10;
+
 /// Returns the length of the longest record that a log has room for whenever it needs only its newest segment.
-#[cfg(feature = "node")]
 pub(crate) fn record_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
     let room_bytes = log_bytes
         .saturating_sub(crate::log::write::head::followers_bytes_max(log_bytes, segment_bytes) + segment_bytes);
@@ -35,6 +37,18 @@ impl SpaceView<'_> {
     /// Returns whether a leader has room for all parts of a record. Each part still needs its own check.
     pub(crate) fn room_for_all(&self, shard: Option<ShardId>, len_bytes: usize) -> Result<(), NoRoom> {
         self.admit(shard, RecordClass::Record, self.bytes_of_all(len_bytes))
+    }
+
+    /// Returns the length of the longest record for which the shard's owner can make room. An engine's checkpoint frees
+    /// nothing of other owners, and its later records wait for the long record.
+    pub(crate) fn record_bytes_max(&self, shard: ShardId) -> u32 {
+        let rule = self.shards.find(shard).map(|at| self.shards.logs[at].retention.rule());
+        let needed = &self.keeper.needed;
+        let others_bytes = (needed.lasting_bytes + needed.states_bytes) / LIMIT_STEP_BYTES * LIMIT_STEP_BYTES;
+        let taken_bytes = if rule == Some(KeepRule::Checkpointed) { others_bytes } else { 0 };
+        let head = self.head();
+        let max_bytes = record_bytes_max(head.total_bytes(), head.segment_bytes).saturating_sub(taken_bytes);
+        max_bytes.clamp(ENTRY_PAYLOAD_BYTES_MAX as u64, RECORD_BYTES_MAX as u64) as u32
     }
 
     /// Returns the bytes of the log that all parts of a record need, including the waste at the ends of segments.

@@ -30,6 +30,8 @@ pub(in crate::log) struct LogLengths {
 #[derive(Debug)]
 pub(in crate::log) struct NeededBytes {
     bytes: u64,
+    /// The needed bytes that only a release frees.
+    pub(in crate::log) lasting_bytes: u64,
     /// Number of shards with a state machine.
     pub(in crate::log) machines: usize,
     /// Whether the log serves an engine, whose records need most of it.
@@ -61,6 +63,7 @@ impl NeededBytes {
     pub(in crate::log) fn new(log: &LogLengths) -> NeededBytes {
         NeededBytes {
             bytes: log.used_bytes,
+            lasting_bytes: 0,
             machines: 0,
             has_engine: false,
             states_bytes: 0,

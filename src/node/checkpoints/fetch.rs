@@ -57,9 +57,9 @@ pub(super) enum FetchError {
     /// No peer has a checkpoint that covers enough. Says why for each peer.
     #[error("no peer has sent one ({0}); an engine or a replica on one of them must save a checkpoint")]
     NoneNewer(String),
-    /// The checkpoint cannot be stored here.
+    /// The disk or the quota has no space for the checkpoint.
     #[error("a fetched checkpoint cannot be stored: {0}")]
-    Local(#[source] io::Error),
+    NoSpace(#[source] io::Error),
 }
 
 impl Fetcher {
@@ -99,9 +99,9 @@ impl Fetcher {
                 }
                 Ok(Attempt::Partial) => attempts.push_back((at, true)),
                 Ok(Attempt::Stopped) => return Err(FetchError::Stopped),
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
                     let _ = fs::remove_dir_all(self.store.fetched_path());
-                    return Err(FetchError::Local(error));
+                    return Err(FetchError::NoSpace(error));
                 }
                 Ok(Attempt::Useless(error)) | Err(error) => problems.push(format!("node {peer}: {error}")),
             }

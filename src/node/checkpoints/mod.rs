@@ -27,7 +27,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
-use self::problems::{ProblemLog, REPORT_INTERVAL};
+use self::problems::ProblemLog;
 use self::scrub::DamageReport;
 use super::roster::Roster;
 use super::store::founding::{SharedFounding, set_aside_foreign};
@@ -53,6 +53,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval at which the keeper asks its peers for a checkpoint that this node needs.
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The ratio of the pause after a transfer that has found no space to the time of that transfer.
+const PAUSE_PER_ATTEMPT: u32 = 2;
+
+/// The longest pause after a transfer that has found no space.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Connections that wait for the server. Further ones are closed, and the peer tries again.
 const WAITING_MAX: usize = 16;
@@ -303,11 +309,11 @@ impl Keeper {
             // The log has room left, and a peer may have a newer checkpoint next time.
             Err(FetchError::NoneNewer(_)) if !need.is_missing => {}
             Err(error) => {
-                if let FetchError::Local(cause) = &error {
-                    let lacks_space = matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-                    self.table.fetch_lacks_space.store(lacks_space, Ordering::Relaxed);
-                    // The next attempt would write just as much.
-                    self.next_fetch = Instant::now() + REPORT_INTERVAL;
+                if let FetchError::NoSpace(_) = &error {
+                    self.table.fetch_lacks_space.store(true, Ordering::Relaxed);
+                    // The next attempt may write just as much. After a short attempt, it costs little.
+                    self.next_fetch =
+                        Instant::now() + (PAUSE_PER_ATTEMPT * begun.elapsed()).clamp(FETCH_INTERVAL, PAUSE_MAX);
                 }
                 self.report_problem(&format!("this node needs a newer checkpoint of the engine: {error}"));
             }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::logging::{Level, log};
 
 /// Interval of log lines that repeat the same problem.
-pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The last problem that was logged, and its time.
 #[derive(Debug, Default)]

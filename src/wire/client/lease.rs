@@ -54,6 +54,8 @@ pub(crate) struct LeaseAnswer {
     /// The leader of shard 0 if its engine serves, and that engine's address.
     pub(crate) serving: NodeSet,
     pub(crate) address: AdvertisedAddress,
+    /// The length of the longest record for which checkpoints can make room in this lane. 0 from a node of 0.1.3.
+    pub(crate) record_bytes_max: u64,
 }
 
 /// The terms on which an engine holds its lease.

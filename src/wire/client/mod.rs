@@ -231,6 +231,8 @@ pub enum Outcome {
     Busy(BusyReason),
     /// Rejected: the log is full.
     LogFull,
+    /// Rejected: the log has no room for the record, and is sure to make room only for `max_bytes`.
+    TooLong { max_bytes: u32 },
     /// Accepted, but leadership was lost before the commit. The record may survive or not.
     Unknown,
     /// Rejected as invalid: an unknown shard, a wrong checksum, a stamp that records must not have, or a part that does

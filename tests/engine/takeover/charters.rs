@@ -1,6 +1,6 @@
 //! An engine beside a key-value store, and on a log that drops its oldest records.
 
-use plimsoll::engine::TakeoverOptions;
+use plimsoll::engine::{SubmitFate, SubmitRefusal, TakeoverOptions};
 use plimsoll::log::Reclaim;
 use plimsoll::machine::{KeyValueStore, KeyWrite, Replicated};
 use plimsoll::types::KeepRule;
@@ -8,12 +8,13 @@ use plimsoll::types::KeepRule;
 use super::fixture::{Member, Observed, assert_equal_tables, commit, leader};
 use super::saves::{has_problem, overview};
 use super::{LONG_BYTES, small};
-use crate::support::wait_for;
+use crate::support::{wait_for, wait_for_some};
 use crate::*;
 
 also_with_bundles!(
     store_beside_the_streams_keeps_its_keys_and_frees_its_room,
     log_that_drops_its_oldest_keeps_records_from_the_first_save_on,
+    long_record_beside_other_records_is_refused_until_their_release,
 );
 
 /// Records of [`LONG_BYTES`] that overwrite a whole log.
@@ -62,6 +63,39 @@ fn store_beside_the_streams_keeps_its_keys_and_frees_its_room() {
     commit(&members, 0, 1, 10);
     assert_equal_tables(&members, LAP as u64 + 1);
     assert_eq!(open(&cluster, 1).read().unwrap().get(b"door"), Some(&b"open"[..]));
+}
+
+#[test]
+fn long_record_beside_other_records_is_refused_until_their_release() {
+    const LEN_BYTES: usize = 22 << 20;
+    let cluster = with_streams("takeover-long-beside", small(1, 2));
+    let members = [Member::start(&cluster, 1, one_stream)];
+    let takeover = &members[0].takeover;
+    leader(&members);
+    let options = client::ClientOptions { deadline: PATIENCE, ..cluster.client_options() };
+    let mut client = Client::connect(options).unwrap();
+    let mut append = || {
+        client.submit(client::Submit::new(ShardId(1), &vec![7; LONG_BYTES])).unwrap();
+        let mut ended = Vec::new();
+        wait_for("an outcome", || client.poll(PATIENCE, &mut ended) > 0);
+        let client::SubmitOutcome::Committed { id, .. } = ended[0].outcome else { return None };
+        Some(id)
+    };
+    let last = (0..12).map(|_| wait_for_some("a plain record", &mut append)).last().unwrap();
+
+    // The takeover may accept a record before it knows the limit.
+    let max = wait_for_some("the refusal", || match takeover.submit(SHARD, leader(&members).1, &vec![1; LEN_BYTES]) {
+        Ok(stamp) => (takeover.wait(stamp, PATIENCE) == SubmitFate::Pending).then(|| panic!("{stamp} has no fate")),
+        Err(SubmitRefusal::ExceedsLog { max, .. }) => Some(max),
+        Err(_) => None,
+    });
+    commit(&members, 0, 3, max / 2);
+
+    client.release(ShardId(1), last.index, PATIENCE).unwrap();
+    wait_for("the long record", || {
+        let submitted = takeover.submit(SHARD, leader(&members).1, &vec![1; LEN_BYTES]);
+        submitted.is_ok_and(|stamp| takeover.wait(stamp, PATIENCE) == SubmitFate::Safe)
+    });
 }
 
 #[test]

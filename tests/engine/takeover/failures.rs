@@ -1,12 +1,14 @@
 //! Engines that are killed, frozen or hung beside nodes that keep running, and what operators see of them.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::process::{Command, Stdio};
 
 use plimsoll::client::overview::Overview;
-use plimsoll::engine::{EngineState, Takeover, TakeoverOptions};
+use plimsoll::engine::{EngineState, SubmitFate, Takeover, TakeoverOptions};
+use plimsoll::types::Stamp;
 use rustix::net;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::fixture::{Member, assert_equal_tables, commit, leader, start_with_sockets};
 use super::small;
@@ -26,6 +28,7 @@ also_with_bundles!(
     hung_apply_is_replaced,
     hung_submit_is_replaced,
     silent_node_ends_the_tenure_of_its_engine,
+    stop_leading_may_await_a_fate_after_a_loss_of_the_lead,
 );
 
 /// A timeout that no test waits for.
@@ -256,6 +259,69 @@ fn silent_node_ends_the_tenure_of_its_engine() {
     wait_for("the silence", || takeover.leading().is_none() && !takeover.is_caught_up());
     cluster.signal(NODE, Signal::CONT).unwrap();
     commit(&members, 0, 1, 10);
+}
+
+#[test]
+fn stop_leading_may_await_a_fate_after_a_loss_of_the_lead() {
+    let mut cluster = running("takeover-joins", 1);
+    let members = [Member::attach(&cluster, 1, |_| {})];
+    let takeover = &members[0].takeover;
+    let stamp = submit_to_a_stopped_node(&mut cluster, &members);
+    wait_for("the call", || members[0].observed().is_blocked);
+    // The record commits now, and cannot be applied.
+    cluster.signal(NODE, Signal::CONT).unwrap();
+    assert_ne!(takeover.wait(stamp, PATIENCE / 2), SubmitFate::Pending);
+    members[0].observed().blocks = None;
+    commit(&members, 0, 1, 10);
+}
+
+#[test]
+fn stop_leading_may_await_a_fate_while_the_takeover_stops_without_its_node() {
+    let mut cluster = running("takeover-joins-at-stop", 1);
+    let members = [Member::attach(&cluster, 1, |options| options.timeout = LONG_TIMEOUT)];
+    let takeover = &members[0].takeover;
+    let stamp = submit_to_a_stopped_node(&mut cluster, &members);
+    std::thread::scope(|scope| {
+        scope.spawn(|| takeover.stop(Duration::ZERO).unwrap_err());
+        let fate = takeover.wait(stamp, PATIENCE / 2);
+        members[0].observed().blocks = None;
+        assert_eq!(fate, SubmitFate::Unknown);
+    });
+}
+
+/// Freezes the only node, blocks `stop_leading`, and returns the stamp of a record that the node has not read.
+fn submit_to_a_stopped_node(cluster: &mut Cluster, members: &[Member]) -> Stamp {
+    let (_, epoch) = leader(members);
+    members[0].observed().blocks = Some("stop_leading");
+    cluster.signal(NODE, Signal::STOP).unwrap();
+    let pid = Pid::from_raw(cluster.pid(NODE).unwrap() as i32).unwrap();
+    waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT).unwrap();
+    members[0].takeover.submit(SHARD, epoch, b"pending").unwrap()
+}
+
+#[test]
+fn engine_fails_if_a_mount_hides_the_socket_of_its_restarted_node() {
+    let mut cluster = with_streams("takeover-mounted", small(1, 2));
+    let directory = cluster.directory().join("run");
+    std::fs::create_dir(&directory).unwrap();
+    cluster.reconfigure(NODE, |config| config.engine.socket = Some(directory.join("engine"))).unwrap();
+    cluster.start_all().unwrap();
+    // This path holds on to the directory, as a container's mount does.
+    let opened = std::fs::File::open(&directory).unwrap();
+    let socket = format!("/proc/self/fd/{}/engine", opened.as_raw_fd());
+    let members = [Member::beside(TakeoverOptions::for_socket(socket, PATIENCE).unwrap())];
+    commit(&members, 0, 1, 10);
+    cluster.signal(NODE, Signal::TERM).unwrap();
+    cluster.wait(NODE).unwrap();
+    wait_for("the end of the tenure", || members[0].takeover.submit_epoch().is_none());
+    cluster.start(NODE).unwrap();
+    commit(&members, 0, 1, 10);
+
+    cluster.kill(NODE).unwrap();
+    std::fs::remove_dir_all(&directory).unwrap();
+    let failure = wait_for_some("the failure", || members[0].takeover.failure());
+    assert_eq!(failure.kind(), plimsoll::TakeoverErrorKind::NodeAway);
+    assert!(failure.to_string().contains("was deleted after it was mounted"), "{failure}");
 }
 
 #[test]

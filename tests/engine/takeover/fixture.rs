@@ -193,6 +193,7 @@ impl Engine for Counter {
 
     fn stop_leading(&mut self, cause: StopCause) -> io::Result<()> {
         self.0.lock().unwrap().stops.push(cause);
+        pass(&self.0, "stop_leading");
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use super::fixture::{
     Member, Observed, assert_equal_tables, commit, has_logged, leader, record_log, start_with_sockets,
 };
 use super::{LONG_BYTES, small};
-use crate::support::{require_success, wait_for, wait_for_some};
+use crate::support::{require_success, wait_for, wait_for_some, wait_within};
 use crate::*;
 
 also_with_bundles!(
@@ -94,6 +94,26 @@ fn filesystem_tells_that_a_checkpoint_lacks_space() {
     wait_for("the problems", || has_problem(&cluster, "checkpoint_no_space") && has_problem(&cluster, "log_filling"));
     let problems = overview(&cluster).problems().join("\n");
     assert!(problems.contains("plimsoll checkpoint") && !problems.contains("plimsoll release"), "{problems}");
+}
+
+#[test]
+fn node_fetches_a_checkpoint_soon_after_its_disk_has_space_again() {
+    let mut cluster = with_streams("takeover-fetch-space", small(3, 1));
+    let store = cluster.config(NodeId(3)).checkpoints();
+    let members = [1, 2].map(|id| Member::start(&cluster, id, |_| {}));
+    cluster.start(NodeId(3)).unwrap();
+    commit(&members, 0, 1, 10);
+    let mut mount = Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=1m", "plimsoll-test"]).arg(&store);
+    if require_success("root", &mut mount).is_none() {
+        return;
+    }
+    let _mounted = Mounted(&store);
+    fs::write(store.join("filler"), vec![1; 1 << 20]).unwrap();
+    commit(&members, 0, 70, LONG_BYTES);
+    wait_for("a failed transfer", || cluster.log(NodeId(3)).contains("a fetched checkpoint cannot be stored"));
+    fs::remove_file(store.join("filler")).unwrap();
+    wait_within(PATIENCE * 2 / 3, "the checkpoint", || saved_records(&cluster, 3));
 }
 
 #[test]

@@ -289,7 +289,7 @@ impl<'a> Load<'a> {
                     record(&mut self.latencies, completion.latency);
                 }
             }
-            SubmitOutcome::LogFull | SubmitOutcome::Invalid => {
+            SubmitOutcome::LogFull | SubmitOutcome::TooLong { .. } | SubmitOutcome::Invalid => {
                 let shard = shard.id;
                 return Err(CommandError(format!("shard {shard}: {}{}", completion.outcome, self.last_error())));
             }

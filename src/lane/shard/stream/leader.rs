@@ -124,7 +124,12 @@ impl ShardStream {
     pub(crate) fn note_gap(&mut self, streams: Option<&LaneStreams>, stamp: Stamp, outcome: &Outcome) {
         let will_be_retried = matches!(
             outcome,
-            Outcome::Busy(_) | Outcome::NotLeader { .. } | Outcome::LogFull | Outcome::Invalid | Outcome::Stopping
+            Outcome::Busy(_)
+                | Outcome::NotLeader { .. }
+                | Outcome::LogFull
+                | Outcome::TooLong { .. }
+                | Outcome::Invalid
+                | Outcome::Stopping
         );
         let Some(streams) = streams.filter(|_| will_be_retried && stamp.is_submittable()) else { return };
         let open = streams.table.open_epoch();
