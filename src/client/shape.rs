@@ -45,8 +45,8 @@ impl Client {
         }
     }
 
-    /// Returns whether the shards are streams of an engine.
-    pub(crate) fn has_streams(&self) -> bool {
+    /// Returns whether the cluster is for an engine, because it has `engine.streams`.
+    pub fn has_streams(&self) -> bool {
         let stated = self.welcomes.values().map(|welcome| welcome.extensions);
         stated.max_by_key(|stated| stated.origin.founding.is_some()).is_some_and(|stated| stated.shape >> 31 == 1)
     }

@@ -155,12 +155,22 @@ fn owners(config: &Config, overview: &Overview, report: &mut Report) {
     if config.engine.streams {
         report.suboptimal(
             TOPIC,
-            "an engine's checkpoints no longer free plain records, and its shards refuse them",
+            "an engine's shards refuse plain records, and its checkpoints stop freeing them once the upgrade has ended",
             "give plain records a shard of their own, and release them yourself",
         );
     }
-    let machines = (0..config.shards).filter(|shard| has_purpose(overview, *shard, Purpose::Machine));
-    let machines = Vec::from_iter(machines.map(|shard| shard.to_string()));
+    let shards_of = |purpose| {
+        let shards = (0..config.shards).filter(|shard| has_purpose(overview, *shard, purpose));
+        Vec::from_iter(shards.map(|shard| shard.to_string()))
+    };
+    if !shards_of(Purpose::Open).is_empty() {
+        report.suboptimal(
+            TOPIC,
+            "a state machine whose shard `plimsoll charter` shows as open is not protected from a release",
+            "after the upgrade, run one command of each such machine with this release",
+        );
+    }
+    let machines = shards_of(Purpose::Machine);
     if !machines.is_empty() {
         report.suboptimal(
             TOPIC,

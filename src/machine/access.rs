@@ -38,6 +38,8 @@ pub(crate) struct ShardEntry<'a> {
     pub(crate) session: u64,
     pub(crate) serial: u64,
     pub(crate) is_state_part: bool,
+    /// Whether the record has a timestamp, like the lines of `plimsoll append`. No copy of a machine sends one.
+    pub(crate) is_stamped: bool,
     pub(crate) payload: &'a [u8],
 }
 

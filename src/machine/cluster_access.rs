@@ -195,6 +195,7 @@ impl ShardAccess for ClusterAccess {
                 session: record.session,
                 serial: record.serial,
                 is_state_part: record.is_state_part(),
+                is_stamped: record.timestamp.0 > 0,
                 payload: record.payload,
             })),
             Err(error) => Err(error.first_index().map_or_else(|| error.into(), |first| CopyError::Dropped { first })),

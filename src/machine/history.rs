@@ -53,8 +53,10 @@ pub(super) struct History {
     pub(super) from: Index,
     pub(super) last_record: Index,
     pub(super) last_part: Index,
-    /// Whether any entry is a command or a part of a state of this machine.
+    /// Whether a copy of this machine may have sent any entry, as a command or as a part of a state.
     pub(super) has_input: bool,
+    /// The last record that no copy of a machine has sent, although this machine may take it for a command.
+    pub(super) last_stamped: Index,
     /// The last record of another program.
     pub(super) last_foreign: Index,
     /// The last part that this machine cannot read, and the reason.
@@ -81,10 +83,12 @@ impl History {
         if !entry.is_state_part {
             self.last_record = index;
             self.record_bytes += HEADER_BYTES + entry.payload.len() as u64;
-            if M::is_command(entry.payload) {
-                self.has_input = true;
-            } else {
+            if !M::is_command(entry.payload) {
                 self.last_foreign = index;
+            } else if entry.is_stamped {
+                self.last_stamped = index;
+            } else {
+                self.has_input = true;
             }
             return;
         }

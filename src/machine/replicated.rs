@@ -67,7 +67,7 @@ impl<M: StateMachine> Replicated<M> {
         file: Option<&Path>,
     ) -> Result<Replicated<M>, MachineError> {
         let deadline = options.deadline;
-        let mut opened = Replicated::connect(options, shard, machine, file)?;
+        let mut opened = Replicated::connect(Some(options.cluster), options, shard, machine, file)?;
         let Some(named) = opened.file_founding else {
             opened.copy.doubt_file();
             return Ok(opened);
@@ -84,9 +84,9 @@ impl<M: StateMachine> Replicated<M> {
         Err(MachineError::File { path: opened.file.unwrap_or_default(), why })
     }
 
-    /// Like [`Replicated::open`], for a file that names no founding or another one. Call it only if a person has
-    /// confirmed that the file holds this shard's commands. Later calls still fail if the shard contradicts the file.
-    /// After [`Replicated::read`], [`Replicated::save`] writes a file that `open` accepts.
+    /// Like [`Replicated::open`], for a file that names no founding, or another founding or cluster. Call it only if
+    /// a person has confirmed that the file holds this shard's commands. Later calls still fail if the shard
+    /// contradicts the file. After [`Replicated::read`], [`Replicated::save`] writes a file that `open` accepts.
     ///
     /// # Errors
     /// Like [`Replicated::open`]. Also if the file does not exist.
@@ -98,11 +98,13 @@ impl<M: StateMachine> Replicated<M> {
     ) -> Result<Replicated<M>, MachineError> {
         std::fs::metadata(file)
             .map_err(|error| MachineError::File { path: file.to_owned(), why: error.to_string() })?;
-        Replicated::connect(options, shard, machine, Some(file))
+        Replicated::connect(None, options, shard, machine, Some(file))
     }
 
-    /// Connects, and begins with the state in `file` if that exists. Does not compare the file's founding.
+    /// Connects, and begins with the state in `file` if that exists. The file must name the cluster `named`, if that is
+    /// given. Does not compare the file's founding.
     fn connect(
+        named: Option<ClusterId>,
         options: ClientOptions,
         shard: ShardId,
         machine: M,
@@ -111,7 +113,7 @@ impl<M: StateMachine> Replicated<M> {
         let cluster = options.cluster;
         let mut loaded = None;
         if let Some(path) = file.filter(|path| path.exists()) {
-            loaded = Some(load(path, cluster, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
+            loaded = Some(load(path, named, shard).map_err(|why| MachineError::File { path: path.to_owned(), why })?);
         }
         let (saved, founding) = loaded.unzip();
         let copy = MachineCopy::new(ClusterAccess::connect(options, shard, file.is_some())?, shard, machine, saved);
@@ -288,10 +290,11 @@ impl<M: StateMachine> Replicated<M> {
 /// Returns a file's state, and the founding that it names.
 fn load<M: StateMachine>(
     path: &Path,
-    cluster: ClusterId,
+    cluster: Option<ClusterId>,
     shard: ShardId,
 ) -> Result<(MachineState<M>, Option<FoundingId>), String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+    let cluster = cluster.or(saved::cluster_of(&bytes)).unwrap_or(ClusterId(0));
     let saved = saved::decode(cluster, shard, &bytes)?;
     let founding = saved.founding;
     Ok((MachineState::restore(saved).ok_or("it holds the state of another machine")?, founding))

@@ -16,6 +16,7 @@
 
 use bytemuck::{Pod, Zeroable};
 
+use super::copy::origin::IMPORT_ADVICE;
 use super::sessions::Sessions;
 use crate::types::{ClusterId, FoundingId, Index, ShardId, crc32c};
 
@@ -42,6 +43,12 @@ pub(super) const CRC_BYTES: usize = size_of::<u32>();
 pub(super) fn peek(beginning: &[u8]) -> Option<(u32, Index)> {
     let header: Header = bytemuck::pod_read_unaligned(beginning.get(..HEADER_BYTES)?);
     Some((header.crc, Index(header.applied)))
+}
+
+/// Returns the cluster that a state names. `None` if it is too short.
+#[cfg(feature = "client")]
+pub(super) fn cluster_of(bytes: &[u8]) -> Option<ClusterId> {
+    Some(ClusterId(bytemuck::pod_read_unaligned::<Header>(bytes.get(..HEADER_BYTES)?).cluster))
 }
 
 /// Decoded file.
@@ -85,7 +92,7 @@ pub(super) fn decode(cluster: ClusterId, shard: ShardId, bytes: &[u8]) -> Result
         let (of, from) = (ClusterId(header.cluster), header.shard);
         return Err(format!(
             "it belongs to shard {from} of cluster {of}, not to shard {shard} of {cluster}; after a restore, begin \
-             without the file"
+             without the file. If it is the state's only copy, {IMPORT_ADVICE}"
         ));
     }
     let mut rows = Vec::new();

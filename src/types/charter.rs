@@ -100,8 +100,13 @@ impl Purpose {
                 return write!(f, "shard {shard} has records of another program");
             }
             write!(f, "shard {shard} is for {self}")?;
-            if self.releases_by_itself() {
+            if matches!(self, Purpose::Plain | Purpose::Machine) {
                 write!(f, ". If nobody needs its records, `plimsoll charter --shard {shard} --give-up` frees it")?;
+            } else if self.is_kafka() {
+                write!(
+                    f,
+                    ". Once no node's kafka.shards reserves it, `plimsoll charter --shard {shard} --give-up` frees it"
+                )?;
             }
             Ok(())
         })

@@ -156,7 +156,7 @@ fn command_that_exceeds_the_log_leaves_no_part_in_it() {
     let cluster = start("exceeds", &short_log(1));
     let mut counter = Replicated::open(options(&cluster), ShardId(0), Counter::default(), None).unwrap();
     let first = counter.submit(&1_i64.to_le_bytes()).unwrap();
-    assert!(matches!(counter.submit(&vec![1; 30 << 20]), Err(MachineError::Rejected(SubmitOutcome::LogFull))));
+    assert!(matches!(counter.submit(&vec![1; 30 << 20]), Err(MachineError::Rejected(SubmitOutcome::TooLong { .. }))));
     assert!(counter.submit(&1_i64.to_le_bytes()).unwrap().0 < first.0 + 10);
 }
 

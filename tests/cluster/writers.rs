@@ -136,8 +136,8 @@ fn numbers_go_on_after_all_records_are_dropped_and_after_a_restore() {
 fn record_that_finds_no_room_leaves_no_parts() {
     let cluster = started("writer-full", &ClusterOptions { nodes: 1, segment_mib: 8, capacity_mib: 32, ..stable() });
     let mut writer = open(&cluster);
-    let full = WriterError::Stalled { shard: SHARD, number: 1, outcome: SubmitOutcome::LogFull };
-    assert_eq!(writer.append(1, &vec![1; 40 << 20]), Err(full));
+    let error = writer.append(1, &vec![1; 40 << 20]).unwrap_err();
+    assert!(matches!(error, WriterError::Stalled { number: 1, outcome: SubmitOutcome::TooLong { .. }, .. }), "{error}");
     let status = Client::connect(options(&cluster)).unwrap().status(ONE, SHARD, PATIENCE).unwrap();
     assert_eq!(status.last.index, writer.last_entry().1);
 }

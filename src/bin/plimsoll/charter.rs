@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use plimsoll::client::overview::Overview;
 use plimsoll::client::{CharterChange, Client, ClientError, ClientOptions, ShardCharter, SubmitOutcome};
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
-use plimsoll::types::{Index, KeepRule, Purpose, ShardId};
+use plimsoll::types::{KeepRule, Purpose, ShardId};
 
 use crate::common::{ClusterArgs, print_error};
 
@@ -159,8 +159,7 @@ pub(crate) fn describe(overview: &Overview, shards: Range<u32>) -> String {
 
 /// Explains why `append` is refused, if the cluster is for an engine and the shard has no other owner.
 pub(crate) fn explain_engine_cluster(client: &mut Client, shard: ShardId) -> Option<String> {
-    let has_streams = client.reader(shard, Index(1)).ok()?.has_streams();
-    (has_streams && client.charter(shard, OWNER_TIMEOUT).ok()??.purpose == Purpose::Open).then(|| {
+    (client.has_streams() && client.charter(shard, OWNER_TIMEOUT).ok()??.purpose == Purpose::Open).then(|| {
         format!(
             "this cluster is for an engine, and shard {shard} is no raw stream. Plain records need an open shard after \
              shard 0, in a cluster that has ended its upgrade; see `plimsoll charter`"

@@ -49,8 +49,10 @@ impl ShardCharter {
     }
 }
 
-fn is_free(report: &HealthReport) -> bool {
-    ShardCharter::of(report).is_some_and(|it| it.purpose == Purpose::Open) && !report.has(Symptom::HasRecords)
+/// Returns whether a shard has neither an owner nor records. `None` if a node of release 0.1.3 leaves that open.
+fn is_free(report: &HealthReport) -> Option<bool> {
+    let is_open = ShardCharter::of(report).is_some_and(|it| it.purpose == Purpose::Open);
+    (!is_open || report.level > 0).then(|| is_open && !report.has(Symptom::HasRecords))
 }
 
 impl fmt::Display for ShardCharter {
@@ -82,10 +84,13 @@ impl Client {
         // An engine needs shard 0.
         let mut others = (u32::from(self.has_streams())..self.shards()).map(ShardId).filter(|other| *other != shard);
         let free = others.try_for_each(|other| {
-            match self.leader_health(other, until.saturating_duration_since(Instant::now())) {
-                Ok(report) if is_free(&report) => Err(format!("Shard {other} is free")),
-                Ok(_) => Ok(()),
-                Err(_) => Err("Choose a shard that `plimsoll charter` shows as open".to_owned()),
+            let report = self.leader_health(other, until.saturating_duration_since(Instant::now()));
+            match report.ok().as_ref().and_then(is_free) {
+                Some(true) => Err(format!("Shard {other} is free")),
+                Some(false) => Ok(()),
+                None => {
+                    Err("Choose a shard that `plimsoll charter` shows as open, and that no program uses".to_owned())
+                }
             }
         });
         let advice = free.err().unwrap_or_else(|| "No shard is free, so use another cluster".to_owned());

@@ -331,8 +331,8 @@ impl Submitter {
             Outcome::Stopping => return self.reject(id, None, now),
             Outcome::Unknown if pending.term != Term(0) => return self.doubt_shard(shard, slot, now),
             Outcome::Committed { id: entry, .. } => self.route(shard).accepted(entry, now),
-            // Long records take turns, so the record goes to the same leader again.
-            Outcome::Busy(BusyReason::LargeRecords) => {
+            // Long records take turns, and a new cluster needs a moment. The record goes to the same leader again.
+            Outcome::Busy(BusyReason::LargeRecords | BusyReason::Other) => {
                 return self.reject_as(id, outcome.into(), Some(self.slots[slot].member), now);
             }
             Outcome::Busy(_) => self.route(shard).confirm_leader(),

@@ -174,7 +174,7 @@ impl Shard {
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),
                 Err(NoRoom::Full) => {
                     let max_bytes = cx.log.space().record_bytes_max(self.id);
-                    if len_bytes > max_bytes as usize {
+                    if len_bytes > max_bytes as usize && !cx.log.space().is_filled() {
                         return Err(Outcome::TooLong { max_bytes });
                     }
                     cx.note_starved(stamp);

@@ -160,5 +160,7 @@ fn chain_has_no_gap_where_a_large_record_does_not_fit() {
     bench.send_parts(ALICE, 1, 0..20);
     bench.send(ALICE, &[Request::Submit(submit(2, b"after the gap"))]);
     bench.send(ALICE, &[chain, Request::Submit(submit(3, b"a new chain"))]);
-    assert_eq!(bench.run_and_receive(ALICE), [(1, Outcome::LogFull), (2, Outcome::LogFull), committed(3, 2)]);
+    let outcomes = bench.run_and_receive(ALICE);
+    assert!(matches!(outcomes[0], (1, Outcome::TooLong { .. })), "{outcomes:?}");
+    assert_eq!(outcomes[1..], [(2, Outcome::Busy(crate::wire::client::BusyReason::Earlier)), committed(3, 2)]);
 }

@@ -102,6 +102,8 @@ pub(crate) struct MachineCopy<M, A> {
     released: Index,
     /// The last confirmed index up to which this copy has read.
     read_through: Index,
+    /// No entry up to this index gives up this copy's machine.
+    owned_through: Index,
     /// Whether this copy has looked for a stored state.
     has_begun: bool,
     /// Whether a read of this copy has returned. A watcher must miss no later command, even if it has applied none.
@@ -142,6 +144,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
             first_input: (state.sessions.len() > 0).then_some(state.applied),
             released: Index::ZERO,
             read_through: Index::ZERO,
+            owned_through: Index::ZERO,
             has_begun: false,
             has_read: false,
             is_watched: false,
@@ -204,6 +207,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         let is_first = self.serial == 0;
         let unread = if is_first && self.is_stale() { self.survey_unread().await? } else { History::default() };
         let last_foreign = unread.last_foreign.max(unread.last_foreign_part.0);
+        let last_foreign = last_foreign.max(unread.last_stamped).max(self.history.last_stamped);
         let foreign = Some(last_foreign).filter(|last| *last > Index::ZERO).or(self.foreign_record());
         let is_new = is_first && self.first_input.is_none() && !self.history.has_input && !unread.has_input;
         if is_first || foreign.is_some() && !self.may_share {
@@ -303,11 +307,22 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         }
     }
 
+    /// Fails if the machine was given up. The node has sent the entries up to `read`. The next read begins with `next`.
+    async fn check_owner(&mut self, next: Index, read: Index) -> CopyResult<(), A> {
+        let committed = self.access.known_commit().max(read);
+        self.access.seek(next);
+        let kept = self.kept_entries().await?;
+        self.pass_given_up(kept.given_up)?;
+        self.owned_through = committed;
+        Ok(())
+    }
+
     /// Applies the next command that was not applied before.
     async fn apply_record(&mut self, wait: Duration) -> CopyResult<Option<Applied<M::Answer>>, A> {
         let until = self.access.now().saturating_add(wait);
         loop {
             let wait = until.saturating_sub(self.access.now());
+            let next = self.access.position();
             let entry = match self.access.next_entry(wait).await {
                 Err(CopyError::Lost { index, through }) => {
                     self.pass_lost(index, through).await?;
@@ -315,9 +330,22 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
                 }
                 entry => entry?,
             };
-            let Some(entry) = entry else { return Ok(None) };
+            // An entry without a record may have given the shard to another owner.
+            let is_unchecked =
+                |reached: Index| self.first_input.is_some() && reached > next.max(self.owned_through.next());
+            let entry = match entry {
+                Some(entry) if !is_unchecked(entry.index) => entry,
+                found => {
+                    let reached = found.map(|entry| entry.index).unwrap_or(self.access.position());
+                    if !is_unchecked(reached) {
+                        return Ok(None);
+                    }
+                    self.check_owner(next, reached.previous()).await?;
+                    continue;
+                }
+            };
             self.history.note::<M>(&entry);
-            if self.first_input.is_none() && !entry.is_state_part && M::is_command(entry.payload) {
+            if self.first_input.is_none() && !entry.is_state_part && !entry.is_stamped && M::is_command(entry.payload) {
                 self.first_input = Some(entry.index);
             }
             if let Some(answer) = self.state.apply(&entry) {

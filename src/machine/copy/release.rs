@@ -7,9 +7,6 @@ use crate::machine::StateMachine;
 use crate::machine::access::{CopyError, CopyResult, ShardAccess};
 use crate::types::Index;
 
-/// Length of the first unreleased records, among which commands are looked for.
-const PROBE_BYTES: usize = 1 << 20;
-
 impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     /// Releases the entries that this copy has applied. If the shard has a stored state, stores a new state first.
     pub(crate) async fn release_applied(&mut self) -> CopyResult<(), A> {
@@ -49,16 +46,15 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
         self.store_and_release(through).await.map(|()| true)
     }
 
-    /// Returns whether the first entries from `from` on, up to `through`, include a part or a command.
+    /// Returns whether the entries from `from` on, up to `through`, include a part or a command.
     async fn probe(&mut self, from: Index, through: Index) -> CopyResult<bool, A> {
-        let mut read_bytes = 0;
         let mut is_confirmed = false;
         self.access.seek(from);
-        while self.access.position() <= through && read_bytes < PROBE_BYTES {
+        while self.access.position() <= through {
             match self.access.next_entry(Duration::ZERO).await {
                 Ok(Some(entry)) if entry.is_state_part => return Ok(true),
                 Ok(Some(entry)) if entry.index <= through && M::is_command(entry.payload) => return Ok(true),
-                Ok(Some(entry)) => read_bytes += entry.payload.len(),
+                Ok(Some(_)) => {}
                 Ok(None) if is_confirmed => break,
                 // The node lags. Only now is the leader asked: full logs may commit nothing before the release.
                 Ok(None) => {

@@ -53,7 +53,7 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
     }
 
     /// Asks the node that is being read, or else the leader.
-    async fn kept_entries(&mut self) -> CopyResult<KeptEntries, A> {
+    pub(super) async fn kept_entries(&mut self) -> CopyResult<KeptEntries, A> {
         match self.access.kept_by_any().await {
             Ok(kept) => Ok(kept),
             Err(_) => self.access.kept_by_leader().await,

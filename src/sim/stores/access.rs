@@ -396,6 +396,7 @@ impl ShardAccess for SimAccess {
                     session,
                     serial,
                     is_state_part,
+                    is_stamped: header.timestamp > 0,
                     payload: &self.payload,
                 }));
             }

@@ -5,8 +5,8 @@ use core::fmt;
 /// The reason why a request is rejected for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BusyReason {
-    /// The node is of a version that does not name the reason, or of a newer one. A client also gives this reason for
-    /// a record that its leader has not taken within the deadline.
+    /// The shard cannot take an owner yet, or the node names a reason of a newer release. A client also gives this
+    /// reason for a record that its leader has not taken within the deadline.
     Other = 0,
     /// The client has its share of the submits that may wait in the shard at once.
     Submits = 1,

@@ -1,9 +1,9 @@
 //! Plain records and state machines that meet in a shard.
 
-use plimsoll::client::{Client, Reader, Submit, SubmitOutcome};
+use plimsoll::client::{CharterChange, Client, Reader, Submit, SubmitOutcome};
 use plimsoll::local::ClusterOptions;
 use plimsoll::machine::Replicated;
-use plimsoll::types::{Index, ShardId};
+use plimsoll::types::{Index, NodeId, ShardId, Timestamp};
 
 use super::charters::{awaiting_engine, save_checkpoint};
 use super::counter::Counter;
@@ -47,6 +47,81 @@ fn new_machine_joins_no_other_program() {
         let mut counter = Replicated::open(options(&cluster), shard, Counter::default(), None).unwrap();
         let error = counter.submit(&1_i64.to_le_bytes()).unwrap_err().to_string();
         assert!(error.contains("has records of another program"), "{error}");
+    }
+}
+
+#[test]
+fn new_machine_takes_no_line_of_append_for_its_command() {
+    let cluster = start("owners-lines", &short_log(1));
+    let line = Submit { timestamp: Timestamp(1), ..Submit::new(SHARD, b"12345678") };
+    commit(&mut unmarked(&cluster), line);
+    for reads_first in [false, true] {
+        let mut counter = Replicated::open(options(&cluster), SHARD, Counter::default(), None).unwrap();
+        if reads_first {
+            counter.read().unwrap();
+        }
+        let error = counter.submit(&1_i64.to_le_bytes()).unwrap_err().to_string();
+        assert!(error.contains("has records of another program"), "{error}");
+    }
+}
+
+#[test]
+fn append_enters_a_machines_shard_only_if_it_has_written_there() {
+    let cluster = start("owners-append", &short_log(1));
+    std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
+    let mut earlier = unmarked(&cluster);
+    earlier.change_charter(SHARD, CharterChange::Claim, PATIENCE).unwrap();
+    commit(&mut earlier, Submit::new(SHARD, &put(b"door", b"open")));
+    assert!(run(&cluster, 1, "append --input lines").1.contains("shard 0 is for a state machine"));
+    commit(&mut earlier, Submit { timestamp: Timestamp(1), ..Submit::new(SHARD, b"a line") });
+    run(&cluster, 0, "append --input lines");
+}
+
+#[test]
+fn release_finds_a_store_after_many_plain_records() {
+    let cluster = start("owners-far", &short_log(1));
+    let mut earlier = unmarked(&cluster);
+    for _ in 0..4 {
+        commit(&mut earlier, Submit::new(SHARD, &vec![b'x'; 500_000]));
+    }
+    let last = commit(&mut earlier, Submit::new(SHARD, &put(b"door", b"open")));
+    run(&cluster, 0, &format!("release --shard 0 --through {last}"));
+    wrap_around(&cluster);
+    assert_eq!(run(&cluster, 0, "kv get door").0, "open\n");
+}
+
+#[test]
+fn append_works_beside_an_engine_from_the_first_moment_on() {
+    for has_bundles in [false, true] {
+        let mut cluster = crate::cluster("owners-beside", &short_log(1));
+        let for_engine = |config: &mut plimsoll::Config| {
+            config.engine.streams = true;
+            config.engine.bundles = has_bundles;
+        };
+        cluster.reconfigure(NodeId(1), for_engine).unwrap();
+        std::fs::write(cluster.directory().join("lines"), "one\n").unwrap();
+        cluster.start_all().unwrap();
+        let mut client = crate::support::wait_for_some("the node", || Client::connect(options(&cluster)).ok());
+        assert!(outcome(&mut client, ShardId(1), b"first").is_committed());
+        run(&cluster, 0, "append --shard 1 --input lines");
+        assert_eq!(run(&cluster, 0, "read --shard 1").0, "first\none\n");
+    }
+}
+
+#[test]
+fn copy_that_only_reads_notices_that_its_machine_was_given_up() {
+    for has_successor in [false, true] {
+        let cluster = start("owners-given-up", &short_log(1));
+        run(&cluster, 0, "kv put old 1");
+        let mut former = open(&cluster);
+        former.read().unwrap();
+        run(&cluster, 0, "charter --shard 0 --give-up --force");
+        if has_successor {
+            run(&cluster, 0, "kv put new 2");
+        }
+        for _ in 0..2 {
+            assert!(former.read().is_err_and(|error| error.to_string().contains("has given it up")));
+        }
     }
 }
 

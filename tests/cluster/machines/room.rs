@@ -97,6 +97,25 @@ fn file_that_the_log_cannot_confirm_needs_its_founding_or_an_import() {
     assert_eq!(run(&cluster, 0, "kv get owner --state file").0, "room-refounded\n");
 }
 
+#[test]
+fn restored_cluster_takes_a_state_file_only_by_an_import() {
+    let lost = start("room-lost", &short_log(1));
+    let file = lost.directory().join("file");
+    let mut store = open(&lost);
+    store.execute(&put(b"door", b"open")).unwrap();
+    store.save(&file).unwrap();
+    store.release().unwrap();
+    wrap_around(&lost);
+    run(&lost, 0, "backup backup");
+    let mut restored = crate::cluster("room-restored", &short_log(1));
+    run(&restored, 0, &format!("restore {}/backup", lost.directory().display()));
+    restored.start_all().unwrap();
+    let state = format!("--state {}", file.display());
+    assert!(run(&restored, 2, &format!("kv get door {state}")).1.contains("plimsoll kv import"));
+    run(&restored, 0, &format!("kv import {state}"));
+    assert_eq!(run(&restored, 0, &format!("kv get door {state}")).0, "open\n");
+}
+
 /// Regression: a file of an earlier cluster with the same name replaced the store for everybody.
 #[test]
 fn file_of_another_history_is_refused() {

@@ -1,6 +1,7 @@
 //! `plimsoll append`: appends records from a file or standard input, split by line or by length.
 
 mod resume;
+mod target;
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
@@ -13,10 +14,12 @@ use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use plimsoll::client::{Client, Completion, RequestId, Submit, SubmitError, SubmitOutcome};
 use plimsoll::limits::RECORD_BYTES_MAX;
-use plimsoll::types::{self, Epoch, Index, ShardId, Timestamp};
+use plimsoll::types::{self, Epoch, Index, Purpose, ShardId, Timestamp};
+use plimsoll::wire::client::BusyReason;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
+use self::target::AcceptedRecords;
 use crate::common::{ClusterArgs, print_error};
 use crate::input::{InputStatus, RecordInput, Splitting};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
@@ -114,6 +117,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     }
     let options = arguments.target.options()?;
     let mut client = Client::connect(options.clone())?;
+    let shard = ShardId(arguments.shard);
+    let accepted = target::examine(&mut client, shard, options.deadline)?;
+    if accepted == AcceptedRecords::None {
+        print_error(&format!("nothing was sent: {}", client.describe_refusal(shard, Purpose::Machine)));
+        return Ok(CommandResult::Failed);
+    }
+    let is_stamped = accepted == AcceptedRecords::Stamped || arguments.epoch > 0;
     let bar = progress(input.len_bytes());
     let (mut counts, mut record) = (AppendCounts::default(), Vec::new());
     let (mut number, started) = (0_u64, Instant::now());
@@ -124,7 +134,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
                 number += 1;
                 bar.inc(record.len() as u64);
                 let sent = check_line(arguments, number, &record).and_then(|()| {
-                    send(&mut client, submit(arguments, number, &record), &mut counts)
+                    let timestamp = Timestamp(if is_stamped { number } else { 0 });
+                    send(&mut client, submit(arguments, timestamp, &record), number, &mut counts)
                         .map_err(|error| error.to_string())
                 });
                 record.clear();
@@ -142,11 +153,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         counts.poll(&mut client, Duration::from_millis(100));
     }
     bar.finish_and_clear();
-    if matches!(counts.failed, Some(SubmitOutcome::Forbidden | SubmitOutcome::Unregistered)) {
-        counts.explanation = explain_engine_cluster(&mut client, ShardId(arguments.shard));
+    if matches!(
+        counts.failed,
+        Some(SubmitOutcome::Forbidden | SubmitOutcome::Unregistered | SubmitOutcome::Busy(BusyReason::Other))
+    ) {
+        counts.explanation = explain_engine_cluster(&mut client, shard);
     }
     if counts.failed == Some(SubmitOutcome::Forbidden) && counts.explanation.is_none() {
-        name_owner(&options, ShardId(arguments.shard), &[]);
+        name_owner(&options, shard, &[Purpose::Plain]);
     }
     Ok(counts.report(arguments.acks, number, started.elapsed(), &client, interrupt.is_set()))
 }
@@ -156,8 +170,10 @@ fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), Str
     if line.len() > RECORD_BYTES_MAX {
         return Err(format!("the line has over {} MiB; split the input with --record-bytes", RECORD_BYTES_MAX >> 20));
     }
-    let is_wide =
-        matches!(line, [1..=0x7f, 0] | [1..=0x7f, 0, _, 0, ..] | [0, 1..=0x7f, 0, ..] | [0, 0, 0xfe, 0xff, ..]);
+    let is_wide = matches!(
+        line,
+        [1..=0x7f, 0] | [1..=0x7f, 0, _, 0, ..] | [0, 1..=0x7f, 0, ..] | [0] | [0, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..]
+    );
     if number == 1 && is_wide && arguments.splitting() == Splitting::Text {
         return Err(
             "the input is UTF-32, or UTF-16 without a byte order mark; save it with the encoding UTF-8, or give \
@@ -169,10 +185,10 @@ fn check_line(arguments: &Arguments, number: u64, line: &[u8]) -> Result<(), Str
 }
 
 /// Submits a record. Waits while too many are in flight, and gives the record up if one of them fails.
-fn send(client: &mut Client, submit: Submit<'_>, counts: &mut AppendCounts) -> Result<(), SubmitError> {
+fn send(client: &mut Client, submit: Submit<'_>, number: u64, counts: &mut AppendCounts) -> Result<(), SubmitError> {
     loop {
         match client.submit(submit) {
-            Ok(request) => break counts.open.extend([(request, submit.timestamp.0)]),
+            Ok(request) => break counts.open.extend([(request, number)]),
             Err(SubmitError::Full) => {}
             Err(error) => return Err(error),
         }
@@ -216,13 +232,13 @@ fn is_readable(input: &RecordInput, client: &impl AsFd, is_busy: bool) -> Result
     }
 }
 
-fn submit<'a>(arguments: &Arguments, number: u64, payload: &'a [u8]) -> Submit<'a> {
+fn submit<'a>(arguments: &Arguments, timestamp: Timestamp, payload: &'a [u8]) -> Submit<'a> {
     let acks = match arguments.acks {
         AcksArg::None => types::Acks::None,
         AcksArg::Leader => types::Acks::Leader,
         AcksArg::Quorum => types::Acks::Quorum,
     };
-    let (timestamp, epoch) = (Timestamp(number), Epoch(arguments.epoch));
+    let epoch = Epoch(arguments.epoch);
     Submit { acks, timestamp, epoch, ..Submit::new(ShardId(arguments.shard), payload) }
 }
 

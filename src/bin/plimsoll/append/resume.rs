@@ -188,7 +188,8 @@ impl NumberedInput<'_> {
         let cause = damage.map_or_else(|| "has dropped them".to_owned(), |error| format!("cannot read them ({error})"));
         Err(CommandError(format!(
             "records {} to {last} of the input cannot be compared, because shard {} {cause}. If this is the input of \
-             the earlier run, add --skip-dropped; otherwise choose an unused shard with --shard",
+             the earlier run, add --skip-dropped, and also --lines if release 0.1.3 has made that run. Otherwise \
+             choose an unused shard with --shard",
             self.compared + 1,
             self.arguments.shard
         )))

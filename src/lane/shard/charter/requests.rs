@@ -6,6 +6,9 @@ use super::table::{Ruling, ShardOwner, ShardUse};
 use crate::types::{Charter, ClusterLevel, Index, KeepRule, Purpose};
 use crate::wire::client::{BusyReason, CharterChange, Outcome};
 
+/// The outcome of a record that a new cluster accepts in a moment. The client sends it again.
+const NOT_YET: Outcome = Outcome::Busy(BusyReason::Other);
+
 impl ShardKeeper {
     /// Returns whether the shard's owner accepts a record without any condition.
     #[inline]
@@ -53,7 +56,7 @@ impl ShardKeeper {
             Ruling::Yes => Ok(None),
             Ruling::Takes if !facts.serves_engine && self.stays_open(usage, facts.has_records) => Ok(None),
             Ruling::Takes
-                if matches!(usage, ShardUse::Plain | ShardUse::Unmarked) && !can_keep_plain_records(facts) =>
+                if matches!(usage, ShardUse::Plain | ShardUse::Unmarked) && !facts.can_keep_plain_records() =>
             {
                 admit_unkept(usage, self.in_force().rule(), facts).map(|()| None)
             }
@@ -75,7 +78,7 @@ impl ShardKeeper {
         };
         // A charter without a version stays on this node, so a checkpoint could drop the records of the other nodes.
         if facts.serves_engine && !held.is_declared() {
-            return Err(Outcome::Busy(BusyReason::Earlier));
+            return Err(NOT_YET);
         }
         Ok(Charter { purpose, is_sole: usage == ShardUse::SoleClaim, ..held })
     }
@@ -141,12 +144,6 @@ fn is_needed_by_engine(facts: &KeepFacts) -> bool {
     facts.is_registry && facts.expects_checkpoints() && (facts.has_bundles || !facts.has_records)
 }
 
-/// Returns whether a charter can protect plain records. An engine needs shard 0, and the charters of the last level
-/// cannot keep them from its checkpoints.
-fn can_keep_plain_records(facts: &KeepFacts) -> bool {
-    !facts.serves_engine || !facts.is_registry && facts.level == ClusterLevel::Own
-}
-
 /// Decides on a plain record that no charter can protect.
 fn admit_unkept(usage: ShardUse, rule: KeepRule, facts: &KeepFacts) -> Result<(), Outcome> {
     // A program of the last release goes on during the upgrade. Its first record after that takes the shard.
@@ -155,7 +152,7 @@ fn admit_unkept(usage: ShardUse, rule: KeepRule, facts: &KeepFacts) -> Result<()
         Ok(())
     } else if !facts.is_registry && facts.stated_level == ClusterLevel::Own {
         // A new cluster rises within a few heartbeats.
-        Err(Outcome::Busy(BusyReason::Earlier))
+        Err(NOT_YET)
     } else {
         Err(Outcome::Forbidden)
     }

@@ -45,6 +45,12 @@ impl KeepFacts {
         self.has_bundles || self.has_takeover
     }
 
+    /// Returns whether a charter can protect plain records. An engine needs shard 0, and the charters of the last level
+    /// cannot keep them from its checkpoints.
+    pub(super) fn can_keep_plain_records(&self) -> bool {
+        !self.serves_engine || !self.is_registry && self.level == ClusterLevel::Own
+    }
+
     /// Returns whether the node knows of an engine that saves checkpoints.
     pub(super) fn expects_checkpoints(&self) -> bool {
         self.expects_takeover() || self.has_had_checkpoint
@@ -153,9 +159,16 @@ pub(super) fn purpose(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> 
         Purpose::Open if has_state => Purpose::Machine,
         // A release without charters has stored the gateway's records, or has opened the stream.
         Purpose::Open if is_reserved_by_all && facts.has_records => facts.kafka_purpose,
+        Purpose::Open if has_unkept_records(held, files, facts) => Purpose::Plain,
         Purpose::Plain | Purpose::Machine if facts.is_stream_open => stream,
         purpose => purpose,
     }
+}
+
+/// Returns whether an open shard has records that release 0.1.3 has accepted beside a takeover. No checkpoint holds them.
+fn has_unkept_records(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> bool {
+    let may_have_owner = !held.is_declared() || held.is_lost() || facts.is_stream_open || !files.reserving.is_empty();
+    facts.has_records && facts.expects_takeover() && facts.can_keep_plain_records() && !may_have_owner
 }
 
 pub(super) fn with(nodes: NodeSet, node: NodeId, is_in: bool) -> NodeSet {

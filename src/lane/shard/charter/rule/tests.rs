@@ -66,6 +66,20 @@ fn check(is_saved: bool, cases: &[RuleCase]) {
 }
 
 #[test]
+fn records_of_the_last_release_beside_a_takeover_are_kept_at_the_new_level() {
+    let beside = KeepFacts { serves_engine: true, has_takeover: true, ..leader() };
+    let open = declared(true);
+    #[rustfmt::skip]
+    check(false, &[
+        ("plain records",   open, "sss", beside,                                             Released,     2),
+        ("last level",      open, "sss", KeepFacts { level: ClusterLevel::Last, ..beside },  Checkpointed, 1),
+        ("no records",      open, "sss", KeepFacts { has_records: false, ..beside },         Checkpointed, 1),
+        ("engine's stream", open, "sss", KeepFacts { is_stream_open: true, ..beside },       Checkpointed, 1),
+        ("raw streams",     open, "sss", KeepFacts { has_takeover: false, ..beside },        Checkpointed, 1),
+    ]);
+}
+
+#[test]
 fn first_charter_drops_records_only_if_two_files_or_a_majority_say_so() {
     let none = Charter::default();
     let alone = KeepFacts { members: nodes(&[1]), voters: nodes(&[1]), ..leader() };
@@ -134,7 +148,7 @@ fn first_checkpoint_of_a_takeover_makes_its_streams_keep_records() {
     let oldest = declared(false);
     let raw = KeepFacts { serves_engine: true, is_registered: true, ..leader() };
     let takeover = KeepFacts { has_takeover: true, ..raw };
-    let beside = KeepFacts { is_registered: false, ..takeover };
+    let beside = KeepFacts { is_registered: false, has_records: false, ..takeover };
     check(false, &[("not saved", oldest, "ooo", takeover, Oldest, 2)]);
     #[rustfmt::skip]
     check(true, &[
