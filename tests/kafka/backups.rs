@@ -192,3 +192,67 @@ fn member_of_the_old_cluster_cannot_commit_from_outside_its_group() {
     assert_eq!(beating.commit("audit", (&id, generation), 2, ""), UNKNOWN);
     assert_eq!(beating.commit("audit", ("", -1), 2, ""), Ok(()));
 }
+
+/// Returns the offset of the first record that a member of `audit` gets from `orders`. `reset` is its
+/// `auto.offset.reset`. The member uses another connection than the group's first member.
+fn first_offset_of_group(cluster: &Cluster, reset: i64) -> Option<i64> {
+    let committed = retry(cluster, |it| it.committed("audit")).unwrap();
+    let mut member = leader(cluster, "orders");
+    let batches = match committed.map(|offset| member.fetch("orders", offset)) {
+        None | Some(Err(ResponseError::OffsetOutOfRange)) => {
+            let offset = member.offset("orders", reset).unwrap();
+            member.fetch("orders", offset)
+        }
+        Some(fetched) => fetched,
+    };
+    assert_eq!(member.offset("orders", LATEST), leader(cluster, "orders").offset("orders", LATEST));
+    decode(batches.unwrap()).first().map(|record| record.offset)
+}
+
+fn heartbeat(cluster: &Cluster, member: &mut Connection, id: &str) -> Result<(), ResponseError> {
+    let request = HeartbeatRequest::default().with_group_id(name("audit")).with_member_id(name(id));
+    wait_for(cluster, "the coordinator", || {
+        Some(check(member.call(1, &request).error_code)).filter(|result| !result.is_err_and(|it| it.is_retriable()))
+    })
+}
+
+#[test]
+fn group_without_an_offset_skips_nothing_after_a_restore() {
+    let source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
+    retry(&source, |it| it.subscribe("orders")).unwrap();
+    let restored = restored_from(&source);
+    let first = retry(&restored, |it| it.produce("orders", batch(3..6, 8))).unwrap();
+    // After a long outage, librdkafka joins without its earlier id.
+    retry(&restored, |it| it.subscribe("orders")).unwrap();
+    assert_eq!([LATEST, EARLIEST].map(|reset| first_offset_of_group(&restored, reset)), [Some(first), Some(0)]);
+
+    // A client that does not reset its offset gets the new records, too.
+    let mut member = leader(&restored, "orders");
+    let offset = member.committed("audit").unwrap().unwrap();
+    assert_eq!(member.fetch("orders", offset), Err(ResponseError::OffsetOutOfRange));
+    member.offset("orders", EARLIEST).unwrap();
+    assert_eq!(decode(member.fetch("orders", offset).unwrap())[0].offset, first);
+}
+
+#[test]
+fn group_that_the_backup_lacks_skips_nothing_and_a_new_group_begins_as_usual() {
+    let source = start(&shape(1));
+    retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
+    let mut restored = restored_from(&source);
+    let (earlier_id, _) = retry(&source, |it| it.subscribe("orders")).unwrap();
+    let first = retry(&restored, |it| it.produce("orders", batch(3..6, 8))).unwrap();
+
+    // The restored cluster has removed this member, which returns on another connection.
+    let (mut id, _) = retry(&restored, |it| it.subscribe("orders")).unwrap();
+    for (has_earlier_id, expected) in [(false, [None, Some(0)]), (true, [Some(first), Some(0)])] {
+        let mut member = leader(&restored, "orders");
+        let leave = LeaveGroupRequest::default().with_group_id(name("audit")).with_member_id(name(&id));
+        retry(&restored, |it| check(it.call(1, &leave).error_code)).unwrap();
+        let claimed = if has_earlier_id { &earlier_id } else { &id };
+        assert_eq!(heartbeat(&restored, &mut member, claimed), Err(ResponseError::UnknownMemberId));
+        (id, _) = member.subscribe("orders").unwrap();
+        restart(&mut restored);
+        assert_eq!([LATEST, EARLIEST].map(|reset| first_offset_of_group(&restored, reset)), expected);
+    }
+}

@@ -273,7 +273,17 @@ impl Connection {
 
     /// Forms the group `audit` with one member. Returns its id and generation.
     pub(crate) fn join(&mut self, instance: Option<&str>) -> Result<(String, i32), ResponseError> {
+        self.join_with(instance, Bytes::new())
+    }
+
+    /// Like [`Connection::join`], for a member that subscribes to one topic.
+    pub(crate) fn subscribe(&mut self, topic: &str) -> Result<(String, i32), ResponseError> {
+        self.join_with(None, [&[0, 0, 0, 0, 0, 1, 0, topic.len() as u8], topic.as_bytes()].concat().into())
+    }
+
+    fn join_with(&mut self, instance: Option<&str>, subscription: Bytes) -> Result<(String, i32), ResponseError> {
         let protocol = join_group_request::JoinGroupRequestProtocol::default().with_name(name("range"));
+        let protocol = protocol.with_metadata(subscription);
         let request = JoinGroupRequest::default().with_group_id(name("audit")).with_protocol_type(name("consumer"));
         let request =
             request.with_session_timeout_ms(600_000).with_rebalance_timeout_ms(30_000).with_protocols(vec![protocol]);

@@ -13,10 +13,9 @@ use kafka_protocol::protocol::StrBytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::error_code;
 use super::fetch_session::{FetchPosition, FetchSession};
+use super::{KafkaSession, error_code};
 use crate::kafka::KafkaResult;
-use crate::kafka::broker::Broker;
 use crate::kafka::codec::batch::BatchBuilder;
 use crate::kafka::store::{FetchedBatches, PartitionReader};
 
@@ -62,19 +61,14 @@ impl PassedGaps {
     }
 }
 
-pub(super) async fn fetch(
-    broker: &Broker,
-    session: &RefCell<FetchSession>,
-    gaps: &PassedGaps,
-    request: &FetchRequest,
-    version: i16,
-) -> FetchResponse {
+pub(super) async fn fetch(connection: &KafkaSession<'_>, request: &FetchRequest, version: i16) -> FetchResponse {
+    let KafkaSession { broker, fetch: session, .. } = connection;
     let mut updated = match session.take().update(request) {
         Ok(updated) => updated,
         Err(error) => return FetchResponse::default().with_error_code(error.code()),
     };
     broker.look_for(updated.partitions.iter().map(|it| (it.topic.as_str(), it.partition))).await;
-    let results = await_batches(broker, &updated.partitions, gaps, request, version).await;
+    let results = await_batches(connection, &updated.partitions, request, version).await;
     let len_bytes = results.iter().flatten().map(|fetched| fetched.bytes.len() as u64).sum();
     broker.options.metrics.fetched_bytes.fetch_add(len_bytes, Ordering::Relaxed);
     let response = respond(&mut updated, results);
@@ -86,12 +80,12 @@ pub(super) async fn fetch(
 
 /// Reads the partitions until they have enough bytes or an error, or the request's time has passed.
 async fn await_batches(
-    broker: &Broker,
+    connection: &KafkaSession<'_>,
     positions: &[FetchPosition],
-    gaps: &PassedGaps,
     request: &FetchRequest,
     fetch_version: i16,
 ) -> Vec<KafkaResult<FetchedBatches>> {
+    let broker = connection.broker;
     let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64);
     let has_streams = || positions.iter().any(|it| broker.topic(&it.topic).is_ok_and(|topic| topic.is_stream));
     let watermarks = broker.options.watermarks.as_ref().filter(|_| has_streams());
@@ -100,7 +94,7 @@ async fn await_batches(
     let bytes_max = (request.max_bytes.max(1) as usize).min(RESPONSE_BYTES_MAX);
     loop {
         let (changed, version) = (Rc::new(Notify::new()), watermarks.map(|table| table.version()));
-        let results = read(broker, positions, gaps, bytes_max, fetch_version, &changed).await;
+        let results = read(connection, positions, bytes_max, fetch_version, &changed).await;
         let mut without_gaps = results.iter().flatten().filter(|it| it.gap_end.is_none());
         let len_bytes: usize = without_gaps.clone().map(|it| it.bytes.len()).sum();
         let is_final = results.iter().any(Result::is_err) || without_gaps.any(|it| it.has_more);
@@ -134,18 +128,19 @@ async fn await_batches(
 
 /// Reads each partition once. `changed` is notified when a produced one has more.
 async fn read(
-    broker: &Broker,
+    connection: &KafkaSession<'_>,
     positions: &[FetchPosition],
-    gaps: &PassedGaps,
     bytes_max: usize,
     version: i16,
     changed: &Rc<Notify>,
 ) -> Vec<KafkaResult<FetchedBatches>> {
+    let KafkaSession { broker, gaps, resets, .. } = connection;
     let _permit = broker.readers.acquire().await;
     let (mut results, mut room) = (Vec::new(), bytes_max);
     for position in positions {
         let read = async {
             let reader = broker.reader(&position.topic, position.partition)?;
+            resets.check_fetch(broker, &reader, position).await?;
             if let PartitionReader::Produced(partition) = &reader {
                 partition.notify_of_change(changed);
             }

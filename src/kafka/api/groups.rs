@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
     SyncGroupResponse,
 };
 
-use super::{KafkaSession, error_code, roles, text};
+use super::{KafkaSession, error_code, resume, roles, text};
 use crate::kafka::broker::Broker;
 use crate::kafka::groups::{JoinAnswer, JoinTerms, MemberClaim, subscription};
 use crate::kafka::store::catalog::StoredMember;
@@ -76,17 +76,23 @@ pub(super) async fn join(
         protocol_type: &request.protocol_type,
         requires_id: header.request_api_version >= 4,
         initial_delay: session.broker.options.initial_rebalance_delay,
+        id_suffix: &resume::member_id_suffix(session.broker),
+    };
+    let joined = async {
+        let group = &request.group_id;
+        let coordinator = session.coordinator_of(group, &request.member_id)?;
+        session.earlier_membership.commit_missing_offsets(&coordinator, group, terms.protocol_type, &member).await?;
+        coordinator.join(group, terms, member).await
     };
     let response = JoinGroupResponse::default();
-    let ((id, group), has_assignments) =
-        match async { session.coordinator_of(&request.group_id)?.join(&request.group_id, terms, member).await }.await {
-            Ok(JoinAnswer::Joined(joined)) => (joined, false),
-            Ok(JoinAnswer::Replaced(joined)) => (joined, true),
-            Ok(JoinAnswer::IdRequired(id)) => {
-                return response.with_error_code(ResponseError::MemberIdRequired.code()).with_member_id(text(id));
-            }
-            Err(error) => return response.with_error_code(error.code()).with_member_id(request.member_id),
-        };
+    let ((id, group), has_assignments) = match joined.await {
+        Ok(JoinAnswer::Joined(joined)) => (joined, false),
+        Ok(JoinAnswer::Replaced(joined)) => (joined, true),
+        Ok(JoinAnswer::IdRequired(id)) => {
+            return response.with_error_code(ResponseError::MemberIdRequired.code()).with_member_id(text(id));
+        }
+        Err(error) => return response.with_error_code(error.code()).with_member_id(request.member_id),
+    };
     let leader = &group.members[0].id;
     let members = group.members.iter().filter(|_| id == *leader).map(|member| {
         JoinGroupResponseMember::default()
@@ -108,7 +114,7 @@ pub(super) async fn join(
 pub(super) async fn sync(session: &KafkaSession<'_>, request: SyncGroupRequest) -> SyncGroupResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
     let assignments = request.assignments.iter().map(|it| (it.member_id.as_str(), &it.assignment[..])).collect();
-    let coordinator = session.coordinator_of(&request.group_id);
+    let coordinator = session.coordinator_of(&request.group_id, &request.member_id);
     let synced = async { coordinator?.sync(&request.group_id, claim, request.generation_id, &assignments).await };
     let synced = synced.await;
     SyncGroupResponse::default().with_error_code(error_code(&synced)).with_assignment(synced.unwrap_or_default())
@@ -116,7 +122,7 @@ pub(super) async fn sync(session: &KafkaSession<'_>, request: SyncGroupRequest) 
 
 pub(super) fn heartbeat(session: &KafkaSession<'_>, request: &HeartbeatRequest) -> HeartbeatResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let result = session.coordinator_of(&request.group_id).and_then(|coordinator| {
+    let result = session.coordinator_of(&request.group_id, &request.member_id).and_then(|coordinator| {
         coordinator.with_group(&request.group_id, |group, now| group.heartbeat(claim, request.generation_id, now))
     });
     session.standing.borrow_mut().note(&request.group_id, error_code(&result));
@@ -124,7 +130,7 @@ pub(super) fn heartbeat(session: &KafkaSession<'_>, request: &HeartbeatRequest) 
 }
 
 pub(super) fn leave(session: &KafkaSession<'_>, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
-    let coordinator = session.coordinator_of(&request.group_id);
+    let coordinator = session.coordinator_of(&request.group_id, &request.member_id);
     let leave = |id: &str, instance: Option<&str>| {
         coordinator.clone()?.with_group(&request.group_id, |group, now| group.leave(MemberClaim { id, instance }, now))
     };

@@ -9,6 +9,7 @@ mod login;
 mod metadata;
 mod offsets;
 mod produce;
+mod resume;
 mod roles;
 mod topics;
 
@@ -30,6 +31,7 @@ use self::groups::MemberStanding;
 use self::login::Login;
 use self::metadata::Directions;
 use self::produce::UnsettledBatches;
+use self::resume::{EarlierMembership, OffsetResets};
 use super::broker::Broker;
 use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
@@ -65,7 +67,9 @@ pub(super) struct KafkaSession<'a> {
     login: RefCell<Login>,
     fetch: RefCell<FetchSession>,
     gaps: PassedGaps,
+    resets: OffsetResets,
     standing: RefCell<MemberStanding>,
+    earlier_membership: EarlierMembership,
     unsettled: RefCell<UnsettledBatches>,
     phase: watch::Sender<ConnectionPhase>,
 }
@@ -79,7 +83,9 @@ impl KafkaSession<'_> {
             login: RefCell::new(Login::new(access)),
             fetch: RefCell::default(),
             gaps: PassedGaps::default(),
+            resets: OffsetResets::default(),
             standing: RefCell::default(),
+            earlier_membership: EarlierMembership::default(),
             unsettled: RefCell::default(),
             phase: watch::Sender::new(ConnectionPhase::Open),
         }
@@ -156,10 +162,8 @@ impl KafkaSession<'_> {
         match body {
             RequestBody::Produce(_) => unreachable!("`begin` handles it"),
             RequestBody::InitProducerId(request) => respond!(produce::init_producer_id(broker, &request)),
-            RequestBody::Fetch(request) => {
-                respond!(fetch::fetch(broker, &self.fetch, &self.gaps, &request, version).await)
-            }
-            RequestBody::ListOffsets(request) => respond!(offsets::list(broker, request).await),
+            RequestBody::Fetch(request) => respond!(fetch::fetch(self, &request, version).await),
+            RequestBody::ListOffsets(request) => respond!(offsets::list(self, request).await),
             RequestBody::OffsetCommit(request) => respond!(offsets::commit(self, request).await),
             RequestBody::OffsetFetch(request) => respond!(offsets::fetch(broker, request).await),
             RequestBody::OffsetDelete(request) => respond!(offsets::delete(broker, request, is_admin).await),
@@ -211,9 +215,11 @@ impl KafkaSession<'_> {
             || authenticator.is_some_and(|it| it.grants_group(&login.name, group))
     }
 
-    /// Returns the coordinator for a request that changes the members or the offsets of a group.
-    fn coordinator_of(&self, group: &str) -> KafkaResult<Rc<Coordinator>> {
+    /// Returns the coordinator for a request that changes the members or the offsets of a group. Notes the request's
+    /// member id, which may be empty.
+    fn coordinator_of(&self, group: &str, member_id: &str) -> KafkaResult<Rc<Coordinator>> {
         if self.may_use_group(group) {
+            self.earlier_membership.note(self.broker, group, member_id);
             return self.broker.coordinator();
         }
         let name = &self.login.borrow().name;

@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
     ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest,
     OffsetDeleteResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
+use kafka_protocol::protocol::StrBytes;
 
 use super::{KafkaSession, error_code, text};
 use crate::kafka::broker::Broker;
@@ -24,17 +25,17 @@ use crate::kafka::{KafkaResult, wall_clock_ms};
 /// Kafka's `offset.metadata.max.bytes`.
 const METADATA_BYTES_MAX: usize = 4096;
 
-pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOffsetsResponse {
+pub(super) async fn list(session: &KafkaSession<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let (mut response, mut seen) = (ListOffsetsResponse::default(), BTreeSet::new());
     let named =
         request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&**topic.name, it.partition_index)));
-    broker.look_for(named).await;
+    session.broker.look_for(named).await;
     for topic in request.topics {
         let mut partitions = Vec::new();
         for partition in &topic.partitions {
             let is_new = seen.insert((partition.partition_index, topic.name.clone()));
             let found =
-                if is_new { find(broker, &topic.name, partition).await } else { Err(ResponseError::InvalidRequest) };
+                if is_new { find(session, &topic.name, partition).await } else { Err(ResponseError::InvalidRequest) };
             let FoundOffset { offset, timestamp } = found.unwrap_or(FoundOffset::NONE);
             let answer = ListOffsetsPartitionResponse::default().with_partition_index(partition.partition_index);
             partitions.push(answer.with_error_code(error_code(&found)).with_offset(offset).with_timestamp(timestamp));
@@ -44,7 +45,12 @@ pub(super) async fn list(broker: &Broker, request: ListOffsetsRequest) -> ListOf
     response
 }
 
-async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) -> KafkaResult<FoundOffset> {
+async fn find(
+    session: &KafkaSession<'_>,
+    topic: &StrBytes,
+    partition: &ListOffsetsPartition,
+) -> KafkaResult<FoundOffset> {
+    let broker = session.broker;
     let query = match partition.timestamp {
         ..-3 => return Err(ResponseError::UnsupportedVersion),
         -3 => OffsetQuery::HighestTimestamp,
@@ -53,17 +59,21 @@ async fn find(broker: &Broker, topic: &str, partition: &ListOffsetsPartition) ->
         timestamp => OffsetQuery::Timestamp(timestamp),
     };
     let _permit = broker.readers.acquire().await;
-    match broker.reader(topic, partition.partition_index)?.find_offset(query).await {
+    let found = match broker.reader(topic, partition.partition_index)?.find_offset(query).await {
         // The log has dropped entries during the search. The client retries after this error.
-        Err(ResponseError::OffsetOutOfRange) => Err(ResponseError::LeaderNotAvailable),
-        found => found,
-    }
+        Err(ResponseError::OffsetOutOfRange) => return Err(ResponseError::LeaderNotAvailable),
+        found => found?,
+    };
+    Ok(match (query, session.resets.note_lookup(broker, topic, partition.partition_index)) {
+        (OffsetQuery::Latest, Some(floor)) => FoundOffset { offset: found.offset.min(floor), ..found },
+        _ => found,
+    })
 }
 
 pub(super) async fn commit(session: &KafkaSession<'_>, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let KafkaSession { broker, standing, .. } = session;
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let coordinator = session.coordinator_of(&request.group_id).and_then(|coordinator| {
+    let coordinator = session.coordinator_of(&request.group_id, &request.member_id).and_then(|coordinator| {
         let generation = request.generation_id_or_member_epoch;
         let checked =
             coordinator.with_group(&request.group_id, |group, now| group.check_commit(claim, generation, now));

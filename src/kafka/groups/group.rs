@@ -43,6 +43,8 @@ pub(in crate::kafka) struct JoinTerms<'a> {
     pub(in crate::kafka) requires_id: bool,
     /// Time for which a group that was empty waits for a further member.
     pub(in crate::kafka) initial_delay: Duration,
+    /// The end of a new member's id, which names the cluster's last restore.
+    pub(in crate::kafka) id_suffix: &'a str,
 }
 
 /// The answer to a member that joins. `T` is or yields the [`JoinedGeneration`].
@@ -113,6 +115,13 @@ pub(in crate::kafka) fn subscription<'a>(member: &'a StoredMember, protocol: &st
 fn subscribed_topics<'a>(member: &'a StoredMember, protocol: &str) -> Option<BTreeSet<&'a [u8]>> {
     // The topics follow the version, in every version.
     next_topics(&mut subscription(member, protocol)?.get(2..)?)
+}
+
+/// Returns the topics in all subscriptions of a member, if the member is a consumer.
+pub(in crate::kafka) fn all_subscribed_topics<'a>(member: &'a StoredMember, protocol_type: &str) -> BTreeSet<&'a str> {
+    let subscriptions = member.protocols.iter().filter(|_| protocol_type == "consumer");
+    let topics = subscriptions.filter_map(|(_, subscription)| next_topics(&mut subscription.get(2..)?));
+    topics.flatten().filter_map(|topic| str::from_utf8(topic).ok()).collect()
 }
 
 /// Returns the partitions that a consumer still owned when it joined. Subscriptions of version 0 name none.
@@ -256,7 +265,8 @@ impl ConsumerGroup {
         let has_id = !stored.id.is_empty();
         if !has_id {
             // Assignors sort members by id, so a static member keeps its place.
-            stored.id = format!("{:.128}-{:016x}", stored.instance.as_ref().unwrap_or(&stored.client), random_id());
+            let name = stored.instance.as_ref().unwrap_or(&stored.client);
+            stored.id = format!("{name:.128}-{:016x}{}", random_id(), terms.id_suffix);
             if terms.requires_id && stored.instance.is_none() {
                 let expires_at = now + Duration::from_millis(stored.session_timeout_ms.into());
                 self.pending_ids.insert(stored.id.clone(), expires_at);

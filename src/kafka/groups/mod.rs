@@ -17,7 +17,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use self::group::{ConsumerGroup, JoinedGeneration, NAME_BYTES_MAX, member_bytes};
-pub(super) use self::group::{JoinAnswer, JoinTerms, MemberClaim, subscription};
+pub(super) use self::group::{JoinAnswer, JoinTerms, MemberClaim, all_subscribed_topics, subscription};
 use super::store::catalog::{CATALOG_FULL, CatalogKey, CatalogValue, CatalogWriter, StoredGroup, StoredMember};
 use super::{KafkaResult, TimeBounds, wall_clock_ms};
 

@@ -9,13 +9,16 @@
 //! - A partition that has lost the snapshot with its generation gets the catalog's. Its leader would drop its records.
 //!
 //! A restore then adds one more snapshot of the catalog, which [raises](super::raise) the offsets of new records.
+//! That snapshot also has the [missing offsets](super::resume) of the groups.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset, StoredGroup, StoredMember, Topic};
+use super::catalog::{
+    CatalogChange, CatalogKey, CatalogValue, CommittedOffset, OFFSETS_BYTES_MAX, StoredGroup, StoredMember, Topic,
+};
 use super::catalog_state::CatalogState;
 use super::deletions::deletion;
 use super::journal::{BODY_BYTES_MAX, JournalHeader, JournalRecord, JournalState as _};
@@ -242,6 +245,14 @@ impl AlignedCatalog {
     pub(crate) fn raise_offsets(&self) -> Option<(ShardId, Vec<u8>)> {
         let mut state = self.state.clone();
         state.raised.raise(wall_clock_ms(), self.streams.clone().into_iter());
+        for change in state.reset_offsets_of_backup() {
+            if state.bytes + state.growth(&change) > OFFSETS_BYTES_MAX {
+                let advice = "reset their offsets before producers start";
+                log(Level::Warning, format_args!("Kafka's catalog is full, so groups may skip new records; {advice}"));
+                break;
+            }
+            state.change(change);
+        }
         let added = self.end.snapshot_entry(self.shard, &state.snapshot(), state.has_version_2);
         if added.is_none() {
             let advice = "stop all Kafka consumers, and move the offsets that they store back to the partitions' ends";
@@ -252,10 +263,11 @@ impl AlignedCatalog {
 }
 
 /// Replaces a group's members by one member whose session has expired. The coordinator then stores the empty group with
-/// the present time, so that the offsets in an old backup do not expire at once.
+/// the present time, so that the offsets in an old backup do not expire at once. That member has all subscriptions.
 fn expire_members(key: &CatalogKey, value: &CatalogValue) -> Option<CatalogChange> {
     let CatalogValue::Group(group) = value else { return None };
-    let protocols = group.members.iter().find(|member| member.session_timeout_ms > 0)?.protocols.clone();
+    group.members.iter().find(|member| member.session_timeout_ms > 0)?;
+    let protocols = group.members.iter().flat_map(|member| member.protocols.clone()).collect();
     let members = vec![StoredMember { id: "restored".to_owned(), protocols, ..StoredMember::default() }];
     Some((key.clone(), Some(CatalogValue::Group(StoredGroup { members, ..group.clone() }))))
 }

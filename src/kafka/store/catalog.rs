@@ -26,7 +26,7 @@ use crate::types::{Acks, ClusterLevel, Index, ShardId, Term, crc32c};
 const CATALOG_BYTES_MAX: usize = BODY_BYTES_MAX - 8;
 
 /// Size from which the catalog accepts no further offsets. The rest is for topics and rebalances.
-const OFFSETS_BYTES_MAX: usize = CATALOG_BYTES_MAX / 4 * 3;
+pub(super) const OFFSETS_BYTES_MAX: usize = CATALOG_BYTES_MAX / 4 * 3;
 
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 

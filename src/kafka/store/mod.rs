@@ -7,7 +7,7 @@
 //! catalog, catalog_state topics, groups and committed offsets
 //! deletions              when the name and the shards of a deleted topic return
 //! alignment              the catalog of a backup
-//! raise                  offsets after a restore
+//! raise, resume          offsets after a restore, of records and of groups
 //! stream                 an engine's stream as a read-only partition
 //! journal                the format of partitions and the catalog: snapshots, recovery, releases
 //! ring                   requests to a lane
@@ -23,6 +23,7 @@ pub(super) mod partition;
 pub(super) mod producers;
 mod queue;
 mod raise;
+mod resume;
 pub(super) mod ring;
 pub(super) mod share;
 pub(super) mod stream;
