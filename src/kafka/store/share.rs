@@ -38,8 +38,9 @@ const MEASURE_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ShareUse {
     share_bytes: u64,
+    /// The sum of the topics' lengths, each up to the topic's bound.
     used_bytes: u64,
-    /// The used bytes by topic.
+    /// The length of each topic.
     topics: BTreeMap<String, u64>,
     /// The used bytes that no measurement has confirmed.
     admitted_bytes: u64,
@@ -50,7 +51,15 @@ impl ShareUse {
     fn new(limit_bytes: u64, partitions: impl Iterator<Item = (String, u64)>) -> ShareUse {
         let mut usage = ShareUse { share_bytes: limit_bytes / 8 * SHARE_EIGHTHS, ..ShareUse::default() };
         for (topic, bytes) in partitions {
-            usage.add(topic, bytes);
+            *usage.topics.entry(topic).or_default() += bytes;
+        }
+        // A topic may enter the share with any length. It counts only with the length to which it could have grown
+        // there, after all longer topics, and so leaves room for the shorter topics.
+        let mut lengths = Vec::from_iter(usage.topics.values().copied());
+        lengths.sort_unstable();
+        for bytes in lengths.into_iter().rev() {
+            let bound_bytes = (usage.share_bytes - usage.used_bytes) * TOPIC_PER_REST / (TOPIC_PER_REST + 1);
+            usage.used_bytes += bytes.min(bound_bytes);
         }
         usage
     }
@@ -154,6 +163,22 @@ mod tests {
             fill(&mut usage, &topic.to_string());
         }
         assert!(usage.used_bytes <= 1200);
+    }
+
+    #[test]
+    fn long_topics_that_enter_the_share_leave_room_for_the_others() {
+        let topics = [("long", 700), ("long", 700), ("longer", 2000), ("quiet", 1)];
+        let mut usage = ShareUse::new(3200, topics.into_iter().map(|(topic, bytes)| (topic.to_owned(), bytes)));
+        assert_eq!(["long", "longer", "quiet"].map(|topic| fill(&mut usage, topic)), [1400, 2000, 56]);
+    }
+
+    #[test]
+    fn measurement_frees_no_room_of_topics_that_have_grown_within_the_share() {
+        let mut usage = ShareUse::new(3200, std::iter::empty());
+        for topic in ["c", "a", "b"] {
+            fill(&mut usage, topic);
+        }
+        assert_eq!(ShareUse::new(3200, usage.topics.clone().into_iter()), usage);
     }
 
     #[test]
