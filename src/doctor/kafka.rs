@@ -13,8 +13,8 @@ pub(super) fn examine(config: &Config, report: &mut Report) {
         TOPIC,
         "a Kafka topic keeps its retention, by default 0, so the log may overwrite its records. A new topic keeps \
          seven days, and refuses producers once it fills its share of the log",
-        "set retention.ms on the topics that `plimsoll status` names; create a topic with retention.ms=0 if the log \
-         should overwrite it",
+        "set retention.ms on the topics that `plimsoll status` names, beside an engine to at most seven days; create \
+         a topic with retention.ms=0 if the log should overwrite it",
     );
 }
 

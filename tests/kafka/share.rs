@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use crate::engine::Engine;
 use crate::harness::*;
 use crate::health::await_problems;
 use crate::space::{LAP, LONG, produce};
@@ -48,5 +49,29 @@ fn status_names_the_topics_that_the_log_may_overwrite() {
     wait_for(&cluster, "status names only `orders`", || {
         let output = Command::new(PROGRAM).args(["status", "--config"]).arg(cluster.config_path(NodeId(1))).output();
         String::from_utf8(output.unwrap().stdout).unwrap().find("may overwrite at any time: orders\n")
+    });
+}
+
+#[test]
+fn advice_on_retentions_works_beside_an_engine() {
+    let mut cluster = start(&ClusterOptions { lanes: 1, ..Engine::shape(1) });
+    // A topic of release 0.1.3 has the retention 0.
+    create_topic(&cluster, "busy", 1);
+    let set = |retention| retry(&cluster, |it| it.alter("busy", "retention.ms", Some(retention)));
+    assert_eq!(["1209600000", "604800000"].map(set), [Err(ResponseError::InvalidConfig), Ok(())]);
+
+    let offer = |at| retry(&cluster, |it| it.produce("busy", batch(at..at + 1, LONG)));
+    let refused = (0..LAP / 2).find(|at| offer(*at).is_err()).unwrap();
+    let response = leader(&cluster, "busy").call(9, &produce_request("busy", batch(refused..refused + 1, LONG), -1));
+    let message = response.responses[0].partition_responses[0].error_message.clone().unwrap();
+    assert!(message.contains("retention_ms in kafka.topics"), "{message}");
+    let advice = await_problems(&cluster, &[("kafka_share_full", &[])]);
+    assert!(advice.contains("retention_ms in kafka.topics"), "{advice}");
+
+    let declared = TopicConfig { partitions: 1, retention_ms: 86_400_000, ..TopicConfig::default() };
+    cluster.reconfigure(NodeId(1), |config| drop(config.kafka.topics.insert("busy".to_owned(), declared))).unwrap();
+    restart(&mut cluster);
+    wait_for(&cluster, "the topic leaves the share", || {
+        retry(&cluster, |it| it.produce("busy", batch(refused..refused + 1, LONG))).ok()
     });
 }

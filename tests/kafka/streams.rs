@@ -31,7 +31,7 @@ fn consumer_never_sees_a_transaction_that_dies() {
     }
     assert_eq!(client.fetch("ledger", later + 2), Err(ResponseError::OffsetOutOfRange));
     assert_eq!(client.produce("ledger", batch(0..1, 4)), Err(ResponseError::InvalidTopicException));
-    for retention in ["1000", "-1"] {
+    for retention in ["1209600000", "-1"] {
         assert_eq!(client.create_topic("kept", 1, ("retention.ms", retention)), Err(ResponseError::InvalidConfig));
     }
 }

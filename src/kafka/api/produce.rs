@@ -32,8 +32,8 @@ pub(super) const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalId
 /// Kafka's `message.timestamp.after.max.ms`. One later timestamp would make all searches before it read the whole log.
 const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
-const SHARE_ADVICE: &str = "the topic has filled its share of the log; set retention.ms on the topic, or raise \
-                            log.capacity_mib";
+const SHARE_ADVICE: &str = "the topic has filled its share of the log; raise log.capacity_mib, or set retention.ms on \
+                            the topic; beside an engine, give it retention_ms in kafka.topics instead";
 
 const FORGOTTEN_ADVICE: &str = "the partition has forgotten this producer, and may have the batch already; check that, \
                                 and continue with later timestamps or with a new producer";

@@ -259,13 +259,15 @@ impl<'a> Controller<'a> {
                 (_, None) => drop(after.values.remove(&key)),
             }
         }
-        if self.broker.options.watermarks.is_some()
-            && topic.retention_ms != default_ms
-            && topic.retention_ms > retention_before.max(stated_ms.unwrap_or(0))
-        {
+        // Beside an engine, the share bounds every retention up to the default.
+        let shared_ms = if topic.is_stream { 0 } else { DEFAULT_RETENTION_MS };
+        let allowed_ms = shared_ms.max(default_ms).max(retention_before);
+        if self.broker.options.watermarks.is_some() && topic.retention_ms > allowed_ms {
             let what = format!(
-                "{RETENTION}={} could fill the engine's log; remove it, or declare the topic in kafka.topics",
-                settings::retention_text(topic.retention_ms)
+                "{RETENTION}={} could fill the engine's log; choose at most {}, or give the topic retention_ms in \
+                 kafka.topics",
+                settings::retention_text(topic.retention_ms),
+                if allowed_ms == DEFAULT_RETENTION_MS { "seven days".to_owned() } else { allowed_ms.to_string() }
             );
             return Err((ResponseError::InvalidConfig, what));
         }

@@ -316,7 +316,7 @@ impl Catalog {
     }
 
     /// Returns the name of a shard's topic, if that must stay within the [share](super::share) of the log. Beside an
-    /// engine, a topic does not leave the share when a client shortens its default retention.
+    /// engine, that includes every retention up to the default that a client has set above the file's value.
     pub(super) fn topic_in_share(&self, shard: ShardId) -> Option<String> {
         let (name, retention_ms) = self.retention_of(shard)?;
         let exceeds_file = retention_ms > self.stated_retention_ms(&name).unwrap_or(0);

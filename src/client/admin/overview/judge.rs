@@ -190,8 +190,9 @@ impl Overview {
     fn describe_full_shares(&self) -> String {
         let topics = Vec::from_iter(self.select_topics(GatewayReport::has_full_share)).join(", ");
         format!(
-            "Kafka topics have filled their share of the log, so their producers are refused: {topics}. Choose a retention \
-             with `kafka-configs.sh --alter --topic TOPIC --add-config retention.ms=...`, or raise log.capacity_mib"
+            "Kafka topics have filled their share of the log, so their producers are refused: {topics}. Raise \
+             log.capacity_mib, or choose a retention with `kafka-configs.sh --alter --topic TOPIC --add-config \
+             retention.ms=...`. Beside an engine, give the topic retention_ms in kafka.topics instead"
         )
     }
 
