@@ -135,7 +135,7 @@ problems! {
     KafkaSettingsDiffer Warning "kafka_settings_differ" "differs from its peers in kafka.topics, kafka.auto_create_topics, kafka.default_partitions or kafka.initial_rebalance_delay_ms. Make them equal, and restart the changed nodes in turn"
     KafkaCatalogFull Warning "kafka_catalog_full" "holds Kafka's catalog, which is full: new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
     KafkaCatalogFilling Warning "kafka_catalog_filling" "holds Kafka's catalog, which is three quarters full. Once it is full, new groups cannot commit offsets. Delete unused groups with `kafka-consumer-groups.sh --delete`"
-    KafkaShareFull Warning "kafka_share_full" "holds a Kafka topic that has filled its share of the log, so its producers are refused. Raise log.capacity_mib, or set the topic's retention.ms. Beside an engine, give it retention_ms in kafka.topics instead"
+    KafkaShareFull Warning "kafka_share_full" "holds a Kafka topic that has filled its share of the log, so its producers are refused. Raise log.capacity_mib, or set the topic's retention.ms. Beside an engine, give it retention_ms in kafka.topics instead. Then restart the producers that still fail"
     KafkaRetention Warning "kafka_retention" "must keep records for the retention of a Kafka topic, and half of the log is used. Shorten the topic's retention.ms, delete the topic, or raise log.capacity_mib"
     CertificateExpires Warning "certificate_expires" "has a certificate that expires within 30 days; then no new connection with it succeeds. Create a new one with `plimsoll cert`, and run `plimsoll reload` there"
 }

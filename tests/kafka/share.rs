@@ -24,10 +24,11 @@ fn new_topic_keeps_its_records_and_is_refused_at_its_share() {
     let response = leader(&cluster, "busy").call(9, &produce_request("busy", batch(refused..refused + 1, LONG), -1));
     let answer = &response.responses[0].partition_responses[0];
     assert_eq!(check(answer.error_code), Err(ResponseError::PolicyViolation));
-    assert!(answer.error_message.as_ref().unwrap().contains("set retention.ms"));
+    let message = answer.error_message.as_ref().unwrap();
+    assert!(message.contains("set retention.ms") && message.contains("restart the producer"), "{message}");
     assert_eq!(offer(&cluster, refused - 1), Ok((refused - 1).into()), "a duplicate needs no room");
     let advice = await_problems(&cluster, &[("kafka_share_full", &[])]);
-    assert!(advice.contains("refused: busy. "), "{advice}");
+    assert!(advice.contains("refused: busy. ") && advice.contains("restart the producers"), "{advice}");
 
     produce(&cluster, "quiet", 1..2);
     produce(&cluster, "orders", 0..2 * LAP);

@@ -33,7 +33,8 @@ pub(super) const NO_TRANSACTIONS: ResponseError = ResponseError::TransactionalId
 const TIMESTAMP_AHEAD_MS_MAX: u64 = 3_600_000;
 
 const SHARE_ADVICE: &str = "the topic has filled its share of the log; raise log.capacity_mib, or set retention.ms on \
-                            the topic; beside an engine, give it retention_ms in kafka.topics instead";
+                            the topic; beside an engine, give it retention_ms in kafka.topics instead; then \
+                            restart the producer if it still fails";
 
 const FORGOTTEN_ADVICE: &str = "the partition has forgotten this producer, and may have the batch already; check that, \
                                 and continue with later timestamps or with a new producer";

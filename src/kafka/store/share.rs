@@ -19,6 +19,7 @@ use crate::kafka::KafkaResult;
 use crate::types::ShardId;
 
 /// The error for a batch beyond the share. Clients would hide an error that they retry behind their own timeout.
+/// kafka-python's idempotent producer ends after this error, as it does after every error that could replace it.
 pub(in crate::kafka) const SHARE_FULL: ResponseError = ResponseError::PolicyViolation;
 
 /// The share, in eighths of the length at which a log is full. That is a third of a long log, which leaves a node that

@@ -192,7 +192,8 @@ impl Overview {
         format!(
             "Kafka topics have filled their share of the log, so their producers are refused: {topics}. Raise \
              log.capacity_mib, or choose a retention with `kafka-configs.sh --alter --topic TOPIC --add-config \
-             retention.ms=...`. Beside an engine, give the topic retention_ms in kafka.topics instead"
+             retention.ms=...`. Beside an engine, give the topic retention_ms in kafka.topics instead. Then \
+             restart the producers that still fail"
         )
     }
 
