@@ -47,9 +47,15 @@ fn new_topic_keeps_its_records_and_is_refused_at_its_share() {
 fn status_names_the_topics_that_the_log_may_overwrite() {
     let cluster = start(&ClusterOptions { tune: with_default_retention, ..shape(1) });
     leader(&cluster, "quiet");
-    wait_for(&cluster, "status names only `orders`", || {
+    // A report cuts both names to the same text.
+    let stem = "x".repeat(63);
+    create_topic(&cluster, &format!("{stem}.events"), 1);
+    retry(&cluster, |it| it.create_topic(&format!("{stem}.errors"), 1, ("cleanup.policy", "delete"))).unwrap();
+    leader(&cluster, &format!("{stem}.errors"));
+    let line = format!("may overwrite at any time: orders, {stem}*\n");
+    wait_for(&cluster, "status names only the topics with 0", || {
         let output = Command::new(PROGRAM).args(["status", "--config"]).arg(cluster.config_path(NodeId(1))).output();
-        String::from_utf8(output.unwrap().stdout).unwrap().find("may overwrite at any time: orders\n")
+        String::from_utf8(output.unwrap().stdout).unwrap().find(&line)
     });
 }
 

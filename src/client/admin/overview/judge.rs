@@ -177,18 +177,25 @@ impl Overview {
 
     /// Returns the Kafka topics with `retention.ms=0`, whose records the log overwrites when it needs the space.
     pub fn topics_without_retention(&self) -> Vec<String> {
-        let retained = self.select_topics(|report| report.retention_ms > 0);
-        self.select_topics(|_| true).difference(&retained).cloned().collect()
+        // Reports cut long names, so only the shards distinguish all topics.
+        let retained = self.select_shards(|report| report.retention_ms > 0);
+        self.topics_of(&self.select_shards(|_| true) - &retained)
     }
 
-    /// Returns the Kafka topics with a report that `is_selected` accepts.
-    fn select_topics(&self, is_selected: impl Fn(&GatewayReport) -> bool) -> BTreeSet<String> {
+    /// Returns the shards with a gateway's report that `is_selected` accepts.
+    fn select_shards(&self, is_selected: impl Fn(&GatewayReport) -> bool) -> BTreeSet<ShardId> {
         let selected = self.reports.iter().filter(|(_, report)| is_selected(&report.gateway));
-        selected.filter_map(|((_, shard), _)| self.topic_of(*shard)).collect()
+        selected.map(|((_, shard), _)| *shard).collect()
+    }
+
+    /// Returns the Kafka topics that have these shards, sorted and without repetitions.
+    fn topics_of(&self, shards: BTreeSet<ShardId>) -> Vec<String> {
+        let topics: BTreeSet<String> = shards.into_iter().filter_map(|shard| self.topic_of(shard)).collect();
+        topics.into_iter().collect()
     }
 
     fn describe_full_shares(&self) -> String {
-        let topics = Vec::from_iter(self.select_topics(GatewayReport::has_full_share)).join(", ");
+        let topics = self.topics_of(self.select_shards(GatewayReport::has_full_share)).join(", ");
         format!(
             "Kafka topics have filled their share of the log, so their producers are refused: {topics}. Raise \
              log.capacity_mib, or choose a retention with `kafka-configs.sh --alter --topic TOPIC --add-config \
