@@ -1,8 +1,40 @@
-//! The steps of an upgrade for Kafka's topics and consumer groups.
+//! The reservation of Kafka's shards, and the steps of an upgrade for its topics and consumer groups.
+
+use std::time::Duration;
 
 use super::Report;
 use super::upgrade::TOPIC;
+use crate::client::overview::Overview;
+use crate::client::{Client, ClientOptions};
 use crate::config::{Config, RoleConfig};
+use crate::node::trial::{check_reservation, is_running};
+use crate::types::NodeId;
+
+/// Time limit for the answers of the running node.
+const DEADLINE: Duration = Duration::from_secs(3);
+
+/// Asks the running node for the owners of the shards that the configuration reserves. Only a node reads its log.
+pub(super) fn examine_reservation(config: &Config, report: &mut Report) {
+    if config.check().is_err() || config.first_reserved_shard().0 == config.shards || !is_running(config) {
+        return;
+    }
+    let node = NodeId(config.node);
+    let reserved = config.first_reserved_shard().0..config.shards;
+    let client = Client::connect(ClientOptions { deadline: DEADLINE, ..config.client_options() });
+    let overview = client.ok().map(|mut client| Overview::collect(&mut client, reserved, DEADLINE));
+    let answers = overview.iter().flat_map(|it| &it.nodes).find(|it| it.node == node && it.answers());
+    let Some((overview, answers)) = overview.as_ref().zip(answers) else {
+        let found = "the running node does not answer, so the shards of kafka.shards were not checked";
+        return report.missing("kafka", found, "check with `plimsoll charter` that no other program uses those shards");
+    };
+    for (shard, status) in &answers.shards {
+        if let (Some(owner), Ok(status)) = (overview.owner_outside_kafka(node, *shard), status)
+            && let Err(error) = check_reservation(config, *shard, owner, status.last.index)
+        {
+            report.unmet.push(error.to_string());
+        }
+    }
+}
 
 pub(super) fn examine(config: &Config, report: &mut Report) {
     if config.kafka.listen.is_none() {

@@ -68,7 +68,7 @@ pub struct Report {
 }
 
 /// Checks this machine, for a configuration if there is one. Takes about a second for each disk. Before an
-/// upgrade, it also asks the running nodes for their state.
+/// upgrade, and for Kafka's shards, it also asks the running nodes for their state.
 pub fn examine(config: Option<&Config>) -> Report {
     let machine = Machine::this();
     let mut report = Report::default();
@@ -84,6 +84,7 @@ pub fn examine(config: Option<&Config>) -> Report {
         way_back::examine(config, &mut report);
         upgrade::examine(config, &mut report);
         report.unmet.extend(check_start(config).iter().map(ToString::to_string));
+        kafka::examine_reservation(config, &mut report);
     }
     report
 }

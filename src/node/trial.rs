@@ -11,6 +11,7 @@ use super::error::StartError;
 use super::kafka;
 use super::listen::{listen, listen_for_admin};
 use super::running::RunningNode;
+pub(crate) use super::store::charters::check_reservation;
 use super::store::devices::ClaimedDevices;
 pub(crate) use super::store::founding::{awaits_upgrade, read_level};
 pub(crate) use super::store::holds::EXPIRED_HOLD;
@@ -38,6 +39,11 @@ pub(crate) fn check_start(config: &Config) -> Vec<StartError> {
         DataDir::check(config),
     ];
     results.into_iter().filter_map(Result::err).collect()
+}
+
+/// Returns whether a node runs on the configuration's data directory.
+pub(crate) fn is_running(config: &Config) -> bool {
+    RunningNode::find(&config.data_dir).is_some()
 }
 
 /// Binds all sockets at the same time, as the node does, and closes them again.

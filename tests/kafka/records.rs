@@ -158,6 +158,16 @@ fn topics_are_created_only_with_settings_that_hold() {
     assert_eq!(client.produce("b", batch(0..1, 8)), Err(ResponseError::UnknownTopicOrPartition));
 }
 
+/// Waits until `doctor` fails with this reason, or passes if there is no reason.
+fn await_doctor(cluster: &Cluster, reason: Option<&str>) {
+    wait_for(cluster, &format!("doctor reports {reason:?}"), || {
+        let mut doctor = std::process::Command::new(PROGRAM);
+        let output = doctor.args(["doctor", "--config"]).arg(cluster.config_path(NodeId(1))).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.success() == reason.is_none() && reason.is_none_or(|reason| text.contains(reason))).then_some(())
+    });
+}
+
 #[test]
 fn shard_of_a_writer_cannot_be_reserved() {
     let mut cluster = start(&shape(1));
@@ -166,9 +176,10 @@ fn shard_of_a_writer_cannot_be_reserved() {
     writer.append(1, b"a record").unwrap();
     writer.release(writer.last_entry().1).unwrap();
     cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    let refusal = "reserves shard 1, which takes records only from writers";
+    await_doctor(&cluster, Some(refusal));
     cluster.kill(NodeId(1)).unwrap();
     cluster.start(NodeId(1)).unwrap();
-    let refusal = "reserves shard 1, which takes records only from writers";
     crate::support::wait_for("the node refuses to start", || cluster.log(NodeId(1)).contains(refusal));
 }
 
@@ -185,6 +196,7 @@ fn gateway_and_other_clients_never_share_a_shard() {
     assert!(submit(&cluster, 1).is_committed());
     assert_eq!(submit(&cluster, 2), SubmitOutcome::Forbidden);
     cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    await_doctor(&cluster, Some("reserves shard 1, which holds records of other clients"));
     cluster.kill(NodeId(1)).unwrap();
     cluster.start(NodeId(1)).unwrap();
     assert!(!cluster.wait(NodeId(1)).unwrap().success());
@@ -199,6 +211,7 @@ fn gateway_and_other_clients_never_share_a_shard() {
     release.args(advice.split(' ').skip(1)).args(["--timeout", "60", "--config"]).arg(cluster.config_path(NodeId(1)));
     assert!(release.output().unwrap().status.success());
     cluster.reconfigure(NodeId(1), |config| config.kafka.shards += 1).unwrap();
+    await_doctor(&cluster, None);
     restart(&mut cluster);
     create_topic(&cluster, "others", 3);
     create_topic(&cluster, "last", 1);

@@ -12,7 +12,7 @@ use crate::io::Disk;
 use crate::log::Log;
 use crate::node::error::StartError;
 use crate::os::durable_file;
-use crate::types::{Charter, LaneId, Purpose};
+use crate::types::{Charter, Index, LaneId, Purpose, ShardId};
 
 /// The charters of the backup from which a directory was restored.
 pub(crate) const RESTORED_FILE: &str = "charters.restored.toml";
@@ -51,32 +51,43 @@ pub(crate) fn complete(config: &Config, lane: LaneId, log: &mut Log<impl Disk>) 
         } else {
             Some(charter.purpose)
         };
-        let why = match purpose {
-            Some(purpose) if purpose.is_kafka() && !charter.is_declared() => {
-                log.set_charter(shard, Charter { purpose, ..charter });
-                continue;
-            }
-            Some(Purpose::Writer) => "takes records only from writers. Reserve only the shards after it".to_owned(),
-            Some(owner @ (Purpose::Stream | Purpose::Takeover)) => {
-                format!("is for {owner}. Reserve only the shards after the engine's streams, or remove [kafka]")
-            }
-            Some(owner @ (Purpose::Plain | Purpose::Machine)) => format!(
-                "is for {owner}. Reserve only the shards after it. If nobody needs any record of that shard, start \
-                 without [kafka], run `plimsoll charter --shard {shard} --give-up --force`, and add [kafka] again"
-            ),
-            Some(Purpose::Open) => format!(
-                "holds records of other clients. Reserve only the shards after it. If nobody needs any record of that \
-                 shard, start without [kafka], run `plimsoll release --shard {shard} --through {} --force`, and add \
-                 [kafka] again",
-                log.last(shard).index
-            ),
-            _ => continue,
-        };
-        if is_reserved {
-            let what = format!("kafka.shards = {} reserves shard {shard}, which {why}", config.kafka.shards);
-            return Err(StartError::Kafka(io::Error::other(what)));
+        let Some(purpose) = purpose else { continue };
+        if purpose.is_kafka() && !charter.is_declared() {
+            log.set_charter(shard, Charter { purpose, ..charter });
         }
-        may_be_kafka = false;
+        match check_reservation(config, shard, purpose, log.last(shard).index) {
+            Err(error) if is_reserved => return Err(error),
+            Err(_) => may_be_kafka = false,
+            Ok(()) => {}
+        }
     }
     Ok(())
+}
+
+/// Checks that Kafka may reserve a shard that is in use. `owner` is [`Purpose::Open`] if the shard has unreleased
+/// records and no owner. `last` is the shard's last index.
+pub(crate) fn check_reservation(
+    config: &Config,
+    shard: ShardId,
+    owner: Purpose,
+    last: Index,
+) -> Result<(), StartError> {
+    let why = match owner {
+        Purpose::Partition | Purpose::Catalog => return Ok(()),
+        Purpose::Writer => "takes records only from writers. Reserve only the shards after it".to_owned(),
+        Purpose::Stream | Purpose::Takeover => {
+            format!("is for {owner}. Reserve only the shards after the engine's streams, or remove [kafka]")
+        }
+        Purpose::Plain | Purpose::Machine => format!(
+            "is for {owner}. Reserve only the shards after it. If nobody needs any record of that shard, start \
+             without [kafka], run `plimsoll charter --shard {shard} --give-up --force`, and add [kafka] again"
+        ),
+        Purpose::Open => format!(
+            "holds records of other clients. Reserve only the shards after it. If nobody needs any record of that \
+             shard, start without [kafka], run `plimsoll release --shard {shard} --through {last} --force`, and add \
+             [kafka] again"
+        ),
+    };
+    let what = format!("kafka.shards = {} reserves shard {shard}, which {why}", config.kafka.shards);
+    Err(StartError::Kafka(io::Error::other(what)))
 }

@@ -168,6 +168,15 @@ impl Overview {
         self.shard_problems.get(&shard).copied()
     }
 
+    /// Returns the purpose of a shard according to one node. `None` if the node does not answer, or if the shard is
+    /// free or reserved there.
+    #[cfg(feature = "node")]
+    pub(crate) fn owner_outside_kafka(&self, node: NodeId, shard: ShardId) -> Option<Purpose> {
+        let report = self.reports.get(&(node, shard)).filter(|report| !report.has(Symptom::ServesKafka))?;
+        let purpose = report.whole_charter()?.purpose;
+        (purpose != Purpose::Open || report.has(Symptom::HasRecords)).then_some(purpose)
+    }
+
     /// Returns the Kafka topic that has a shard.
     pub(crate) fn topic_of(&self, shard: ShardId) -> Option<String> {
         let reports = self.nodes.iter().filter_map(|node| self.reports.get(&(node.node, shard)));
