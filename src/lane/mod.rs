@@ -63,6 +63,9 @@ pub trait Platform {
     type Parker: Parker;
     /// Receives events.
     type Observer: Observer;
+
+    /// Whether the records in open shards are probes that count as a part of the engine, as in the simulator.
+    const HAS_PROBES: bool = false;
 }
 
 /// Receives events for operators and tests. Its methods run on the lane's thread and must return quickly.

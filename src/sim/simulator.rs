@@ -45,6 +45,8 @@ impl crate::lane::Platform for SimPlatform {
     type Clock = SimClock;
     type Parker = SimParker;
     type Observer = SimObserver;
+
+    const HAS_PROBES: bool = true;
 }
 
 /// Never blocks. The simulator runs a lane when an event or a timer is due.

@@ -39,6 +39,7 @@ impl Shard {
             is_registry: self.id == REGISTRY_SHARD,
             kafka_purpose: Purpose::of_kafka(self.id, cx.reserved.end),
             has_records: cx.log.shard(self.id).has_records(),
+            has_probes: P::HAS_PROBES,
             has_writer: self.writer.is_open(),
             last_state_part: cx.log.shard(self.id).holds_state().then(|| cx.log.shard(self.id).last_state_part()),
             serves_engine: table.is_some(),

@@ -25,6 +25,8 @@ pub(crate) struct KeepFacts {
     pub(crate) kafka_purpose: Purpose,
     /// Whether the log has records that are not released.
     pub(crate) has_records: bool,
+    /// Whether those records may be the simulator's probes.
+    pub(crate) has_probes: bool,
     /// Whether a committed entry has opened a writer.
     pub(crate) has_writer: bool,
     /// The last part of a machine's state, if the log holds a state.
@@ -167,7 +169,8 @@ pub(super) fn purpose(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> 
 
 /// Returns whether an open shard has records that release 0.1.3 has accepted beside a takeover. No checkpoint holds them.
 fn has_unkept_records(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> bool {
-    let may_have_owner = !held.is_declared() || held.is_lost() || facts.is_stream_open || !files.reserving.is_empty();
+    let is_engines = facts.is_stream_open || facts.has_probes;
+    let may_have_owner = is_engines || !held.is_declared() || held.is_lost() || !files.reserving.is_empty();
     facts.has_records && facts.expects_takeover() && facts.can_keep_plain_records() && !may_have_owner
 }
 

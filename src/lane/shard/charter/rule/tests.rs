@@ -33,6 +33,7 @@ fn leader() -> KeepFacts {
         is_registry: false,
         kafka_purpose: Purpose::Partition,
         has_records: true,
+        has_probes: false,
         has_writer: false,
         last_state_part: None,
         serves_engine: false,
