@@ -209,13 +209,6 @@ fn first_offset_of_group(cluster: &Cluster, reset: i64) -> Option<i64> {
     decode(batches.unwrap()).first().map(|record| record.offset)
 }
 
-fn heartbeat(cluster: &Cluster, member: &mut Connection, id: &str) -> Result<(), ResponseError> {
-    let request = HeartbeatRequest::default().with_group_id(name("audit")).with_member_id(name(id));
-    wait_for(cluster, "the coordinator", || {
-        Some(check(member.call(1, &request).error_code)).filter(|result| !result.is_err_and(|it| it.is_retriable()))
-    })
-}
-
 #[test]
 fn group_without_an_offset_skips_nothing_after_a_restore() {
     let source = start(&shape(1));
@@ -236,23 +229,12 @@ fn group_without_an_offset_skips_nothing_after_a_restore() {
 }
 
 #[test]
-fn group_that_the_backup_lacks_skips_nothing_and_a_new_group_begins_as_usual() {
+fn group_that_the_backup_lacks_skips_nothing() {
     let source = start(&shape(1));
     retry(&source, |it| it.produce("orders", batch(0..3, 8))).unwrap();
     let mut restored = restored_from(&source);
-    let (earlier_id, _) = retry(&source, |it| it.subscribe("orders")).unwrap();
     let first = retry(&restored, |it| it.produce("orders", batch(3..6, 8))).unwrap();
-
-    // The restored cluster has removed this member, which returns on another connection.
-    let (mut id, _) = retry(&restored, |it| it.subscribe("orders")).unwrap();
-    for (has_earlier_id, expected) in [(false, [None, Some(0)]), (true, [Some(first), Some(0)])] {
-        let mut member = leader(&restored, "orders");
-        let leave = LeaveGroupRequest::default().with_group_id(name("audit")).with_member_id(name(&id));
-        retry(&restored, |it| check(it.call(1, &leave).error_code)).unwrap();
-        let claimed = if has_earlier_id { &earlier_id } else { &id };
-        assert_eq!(heartbeat(&restored, &mut member, claimed), Err(ResponseError::UnknownMemberId));
-        (id, _) = member.subscribe("orders").unwrap();
-        restart(&mut restored);
-        assert_eq!([LATEST, EARLIEST].map(|reset| first_offset_of_group(&restored, reset)), expected);
-    }
+    retry(&restored, |it| it.subscribe("orders")).unwrap();
+    restart(&mut restored);
+    assert_eq!([LATEST, EARLIEST].map(|reset| first_offset_of_group(&restored, reset)), [Some(first), Some(0)]);
 }

@@ -76,12 +76,11 @@ pub(super) async fn join(
         protocol_type: &request.protocol_type,
         requires_id: header.request_api_version >= 4,
         initial_delay: session.broker.options.initial_rebalance_delay,
-        id_suffix: &resume::member_id_suffix(session.broker),
     };
     let joined = async {
         let group = &request.group_id;
-        let coordinator = session.coordinator_of(group, &request.member_id)?;
-        session.earlier_membership.commit_missing_offsets(&coordinator, group, terms.protocol_type, &member).await?;
+        let coordinator = session.coordinator_of(group)?;
+        resume::commit_missing_offsets(&coordinator, group, terms.protocol_type, &member).await?;
         coordinator.join(group, terms, member).await
     };
     let response = JoinGroupResponse::default();
@@ -114,7 +113,7 @@ pub(super) async fn join(
 pub(super) async fn sync(session: &KafkaSession<'_>, request: SyncGroupRequest) -> SyncGroupResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
     let assignments = request.assignments.iter().map(|it| (it.member_id.as_str(), &it.assignment[..])).collect();
-    let coordinator = session.coordinator_of(&request.group_id, &request.member_id);
+    let coordinator = session.coordinator_of(&request.group_id);
     let synced = async { coordinator?.sync(&request.group_id, claim, request.generation_id, &assignments).await };
     let synced = synced.await;
     SyncGroupResponse::default().with_error_code(error_code(&synced)).with_assignment(synced.unwrap_or_default())
@@ -122,7 +121,7 @@ pub(super) async fn sync(session: &KafkaSession<'_>, request: SyncGroupRequest) 
 
 pub(super) fn heartbeat(session: &KafkaSession<'_>, request: &HeartbeatRequest) -> HeartbeatResponse {
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let result = session.coordinator_of(&request.group_id, &request.member_id).and_then(|coordinator| {
+    let result = session.coordinator_of(&request.group_id).and_then(|coordinator| {
         coordinator.with_group(&request.group_id, |group, now| group.heartbeat(claim, request.generation_id, now))
     });
     session.standing.borrow_mut().note(&request.group_id, error_code(&result));
@@ -130,7 +129,7 @@ pub(super) fn heartbeat(session: &KafkaSession<'_>, request: &HeartbeatRequest) 
 }
 
 pub(super) fn leave(session: &KafkaSession<'_>, request: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
-    let coordinator = session.coordinator_of(&request.group_id, &request.member_id);
+    let coordinator = session.coordinator_of(&request.group_id);
     let leave = |id: &str, instance: Option<&str>| {
         coordinator.clone()?.with_group(&request.group_id, |group, now| group.leave(MemberClaim { id, instance }, now))
     };

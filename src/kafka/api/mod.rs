@@ -31,7 +31,7 @@ use self::groups::MemberStanding;
 use self::login::Login;
 use self::metadata::Directions;
 use self::produce::UnsettledBatches;
-use self::resume::{EarlierMembership, OffsetResets};
+use self::resume::OffsetResets;
 use super::broker::Broker;
 use super::cluster::controller::TopicResult;
 use super::codec::{KafkaRequest, RequestBody, encode_response};
@@ -69,7 +69,6 @@ pub(super) struct KafkaSession<'a> {
     gaps: PassedGaps,
     resets: OffsetResets,
     standing: RefCell<MemberStanding>,
-    earlier_membership: EarlierMembership,
     unsettled: RefCell<UnsettledBatches>,
     phase: watch::Sender<ConnectionPhase>,
 }
@@ -85,7 +84,6 @@ impl KafkaSession<'_> {
             gaps: PassedGaps::default(),
             resets: OffsetResets::default(),
             standing: RefCell::default(),
-            earlier_membership: EarlierMembership::default(),
             unsettled: RefCell::default(),
             phase: watch::Sender::new(ConnectionPhase::Open),
         }
@@ -215,11 +213,9 @@ impl KafkaSession<'_> {
             || authenticator.is_some_and(|it| it.grants_group(&login.name, group))
     }
 
-    /// Returns the coordinator for a request that changes the members or the offsets of a group. Notes the request's
-    /// member id, which may be empty.
-    fn coordinator_of(&self, group: &str, member_id: &str) -> KafkaResult<Rc<Coordinator>> {
+    /// Returns the coordinator for a request that changes the members or the offsets of a group.
+    fn coordinator_of(&self, group: &str) -> KafkaResult<Rc<Coordinator>> {
         if self.may_use_group(group) {
-            self.earlier_membership.note(self.broker, group, member_id);
             return self.broker.coordinator();
         }
         let name = &self.login.borrow().name;

@@ -73,7 +73,7 @@ async fn find(
 pub(super) async fn commit(session: &KafkaSession<'_>, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let KafkaSession { broker, standing, .. } = session;
     let claim = MemberClaim { id: &request.member_id, instance: request.group_instance_id.as_deref() };
-    let coordinator = session.coordinator_of(&request.group_id, &request.member_id).and_then(|coordinator| {
+    let coordinator = session.coordinator_of(&request.group_id).and_then(|coordinator| {
         let generation = request.generation_id_or_member_epoch;
         let checked =
             coordinator.with_group(&request.group_id, |group, now| group.check_commit(claim, generation, now));

@@ -13,44 +13,27 @@ use crate::kafka::store::PartitionReader;
 use crate::kafka::store::catalog::{CATALOG_FULL, StoredMember};
 use crate::kafka::{KafkaResult, wall_clock_ms};
 
-/// Returns the end of the member ids that the cluster has given out since its last restore.
-pub(super) fn member_id_suffix(broker: &Broker) -> String {
-    broker.catalog.state().offset_floor().map_or_else(String::new, |floor| format!("-{floor:x}"))
-}
-
-/// The group in which a connection has named a member id from before the last restore. The backup may lack that group.
-#[derive(Default)]
-pub(super) struct EarlierMembership(RefCell<Option<String>>);
-
-impl EarlierMembership {
-    /// Notes the member id in a request.
-    pub(super) fn note(&self, broker: &Broker, group: &str, member_id: &str) {
-        if !member_id.is_empty() && !member_id.ends_with(&member_id_suffix(broker)) {
-            self.0.replace(Some(group.to_owned()));
-        }
+/// Commits the missing offsets of a group whose member joins soon after a restore. The backup may lack that group, and
+/// librdkafka forgets its member id in a long outage, so a new group looks the same.
+pub(super) async fn commit_missing_offsets(
+    coordinator: &Coordinator,
+    group: &str,
+    protocol_type: &str,
+    member: &StoredMember,
+) -> KafkaResult<()> {
+    let now_ms = wall_clock_ms();
+    if !coordinator.writer.catalog.state().is_newly_restored(now_ms) {
+        return Ok(());
     }
-
-    /// Commits the missing offsets of the noted group before its member joins. They serve whichever member gets the
-    /// partitions, under any coordinator.
-    pub(super) async fn commit_missing_offsets(
-        &self,
-        coordinator: &Coordinator,
-        group: &str,
-        protocol_type: &str,
-        member: &StoredMember,
-    ) -> KafkaResult<()> {
-        if self.0.borrow().as_deref() != Some(group) {
-            return Ok(());
-        }
-        // The catalog takes no offsets under an invalid name.
-        coordinator.with_group(group, |_, _| Ok(()))?;
-        let topics = all_subscribed_topics(member, protocol_type);
-        let changes = coordinator.writer.catalog.state().reset_offsets(group, topics, wall_clock_ms());
-        let written = coordinator.writer.write(changes).await;
-        written.map_err(|error| if error == CATALOG_FULL { ResponseError::GroupMaxSizeReached } else { error })?;
-        self.0.take();
-        Ok(())
+    // The catalog takes no offsets under an invalid name.
+    coordinator.with_group(group, |_, _| Ok(()))?;
+    let topics = all_subscribed_topics(member, protocol_type);
+    let changes = coordinator.writer.catalog.state().reset_offsets(group, topics, now_ms);
+    if changes.is_empty() {
+        return Ok(());
     }
+    let written = coordinator.writer.write(changes).await;
+    written.map_err(|error| if error == CATALOG_FULL { ResponseError::GroupMaxSizeReached } else { error })
 }
 
 /// The partitions whose last fetch on a connection was at the reset offset.

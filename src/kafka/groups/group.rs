@@ -43,8 +43,6 @@ pub(in crate::kafka) struct JoinTerms<'a> {
     pub(in crate::kafka) requires_id: bool,
     /// Time for which a group that was empty waits for a further member.
     pub(in crate::kafka) initial_delay: Duration,
-    /// The end of a new member's id, which names the cluster's last restore.
-    pub(in crate::kafka) id_suffix: &'a str,
 }
 
 /// The answer to a member that joins. `T` is or yields the [`JoinedGeneration`].
@@ -265,8 +263,7 @@ impl ConsumerGroup {
         let has_id = !stored.id.is_empty();
         if !has_id {
             // Assignors sort members by id, so a static member keeps its place.
-            let name = stored.instance.as_ref().unwrap_or(&stored.client);
-            stored.id = format!("{name:.128}-{:016x}{}", random_id(), terms.id_suffix);
+            stored.id = format!("{:.128}-{:016x}", stored.instance.as_ref().unwrap_or(&stored.client), random_id());
             if terms.requires_id && stored.instance.is_none() {
                 let expires_at = now + Duration::from_millis(stored.session_timeout_ms.into());
                 self.pending_ids.insert(stored.id.clone(), expires_at);

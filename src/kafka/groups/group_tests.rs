@@ -9,8 +9,7 @@ fn member(id: &str) -> StoredMember {
     StoredMember { id, protocols, session_timeout_ms: 10_000, rebalance_timeout_ms: 60_000, ..Default::default() }
 }
 
-const TERMS: JoinTerms<'_> =
-    JoinTerms { protocol_type: "consumer", requires_id: false, initial_delay: Duration::ZERO, id_suffix: "" };
+const TERMS: JoinTerms<'_> = JoinTerms { protocol_type: "consumer", requires_id: false, initial_delay: Duration::ZERO };
 
 fn join_on(
     terms: JoinTerms<'_>,

@@ -48,6 +48,11 @@ impl RaisedOffsets {
         *self = RaisedOffsets { floor, streams: continued.collect() };
     }
 
+    /// Returns whether the last restore lies within `age_ms` of the time `now_ms`. The clocks of two machines differ.
+    pub(super) fn is_younger(&self, age_ms: u64, now_ms: u64) -> bool {
+        self.floor > 0 && now_ms.abs_diff(FIRST_MS + self.floor as u64 / OFFSETS_PER_MS) < age_ms
+    }
+
     pub(in crate::kafka) fn of_stream(&self, shard: u32) -> StreamOffsets {
         self.streams.get(&shard).cloned().unwrap_or_else(|| StreamOffsets(vec![(0, self.floor)]))
     }
@@ -105,6 +110,13 @@ mod tests {
 
         record.body = b"\x90\x02\x92\x64\x80"[..].into();
         assert_eq!(catalog.apply(&record), None, "a later version is not guessed");
+    }
+
+    #[test]
+    fn floor_tells_the_age_of_its_restore() {
+        let raised = restored(&RaisedOffsets::default(), NOW_MS, 9);
+        assert_eq!([0, 999, 1000].map(|later_ms| raised.is_younger(1000, NOW_MS + later_ms)), [true, true, false]);
+        assert!(!RaisedOffsets::default().is_younger(1000, FIRST_MS));
     }
 
     #[test]

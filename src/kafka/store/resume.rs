@@ -13,10 +13,18 @@ use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset};
 use super::catalog_state::CatalogState;
 use crate::kafka::groups::all_subscribed_topics;
 
+/// The time after a restore in which each joining group may be older than the restore.
+const RETURN_MS: u64 = 60 * 60 * 1000;
+
 impl CatalogState {
     /// Returns the lowest offset for a new record, if the cluster was restored.
     pub(in crate::kafka) fn offset_floor(&self) -> Option<i64> {
         Some(self.raised.floor).filter(|floor| *floor > 0)
+    }
+
+    /// Returns whether consumers may still be returning from the outage of a restore.
+    pub(in crate::kafka) fn is_newly_restored(&self, now_ms: u64) -> bool {
+        self.raised.is_younger(RETURN_MS, now_ms)
     }
 
     /// Returns the reset offset, if the cluster was restored.
