@@ -322,11 +322,9 @@ fn load_measures_a_running_cluster_and_compares_two_runs() {
         assert_eq!(picture.matches("<polyline").count(), more.len() / 2, "{picture}");
     }
     // The release after a load would drop this record.
-    let put = Command::new(&program)
-        .args(["kv", "put", "--config", &config, "--shard", "1", "door", "open"])
-        .output()
-        .unwrap();
-    assert!(put.status.success(), "{put:?}");
+    let append = ["append", "--config", &config, "--shard", "1", "--record-bytes", "65536", "--input", &report];
+    let appended = Command::new(&program).args(append).output().unwrap();
+    assert!(appended.status.success(), "{appended:?}");
     let rejected = output(&load);
     let errors = String::from_utf8(rejected.stderr).unwrap();
     assert!(!rejected.status.success() && rejected.stdout.is_empty(), "{errors}");

@@ -265,7 +265,10 @@ impl<M: StateMachine, A: ShardAccess> MachineCopy<M, A> {
 
     /// Returns the last record of another program that this copy has read, unless it is released.
     pub(crate) fn foreign_record(&self) -> Option<Index> {
-        Some(self.history.last_foreign).filter(|foreign| *foreign > self.released)
+        // A shard in which no copy of this machine has written is the shard of `plimsoll append`.
+        let is_own_shard = self.first_input.is_some() || self.history.has_input;
+        let stamped = if is_own_shard { Index::ZERO } else { self.history.last_stamped };
+        Some(self.history.last_foreign.max(stamped)).filter(|foreign| *foreign > self.released)
     }
 
     /// Applies all commands up to this index, which is committed.

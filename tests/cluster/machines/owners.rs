@@ -62,6 +62,7 @@ fn new_machine_takes_no_line_of_append_for_its_command() {
         }
         let error = counter.submit(&1_i64.to_le_bytes()).unwrap_err().to_string();
         assert!(error.contains("has records of another program"), "{error}");
+        assert!(counter.store().unwrap_err().to_string().contains("another program has written"));
     }
 }
 
