@@ -461,7 +461,6 @@ impl WriteHead {
 }
 
 /// Returns an upper bound of [`WriteHead::followers_bytes`]. It allows 1 MiB for the copies of votes and bases.
-#[cfg(feature = "node")]
 pub(in crate::log) fn followers_bytes_max(log_bytes: u64, segment_bytes: u64) -> u64 {
     (log_bytes / LEADER_RESERVE).max((segment_bytes + VOTE_RESERVE_BYTES + (1 << 20)).min(log_bytes / 8 * 3))
 }

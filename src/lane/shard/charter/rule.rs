@@ -167,7 +167,8 @@ pub(super) fn purpose(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> 
     }
 }
 
-/// Returns whether an open shard has records that release 0.1.3 has accepted beside a takeover. No checkpoint holds them.
+/// Returns whether an open shard has records that release 0.1.3 has accepted beside a takeover. No checkpoint holds
+/// those records.
 fn has_unkept_records(held: Charter, files: &MemberFiles, facts: &KeepFacts) -> bool {
     let is_engines = facts.is_stream_open || facts.has_probes;
     let may_have_owner = is_engines || !held.is_declared() || held.is_lost() || !files.reserving.is_empty();
