@@ -221,6 +221,7 @@ pub enum Request<'a> {
 /// Result of a submit, or of a request that has no other reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]
+#[non_exhaustive]
 pub enum Outcome {
     /// The record has the acknowledgements that its submit asked for. Only with `Acks::Quorum` is it committed; with
     /// `Acks::None` it is on no disk yet. `id` is its entry; for a record in parts, the last one.

@@ -111,11 +111,9 @@ fn cluster_at_todays_level_refuses_a_hold_and_nodes_of_the_release() {
     }
     await_new_level(&cluster);
     let node = NodeId(3);
-    wait_for("the refusal of a hold", || {
-        let is_refused = !hold_command(&cluster, node).output().unwrap().status.success();
-        unhold(&cluster, node);
-        is_refused
-    });
+    // The cluster has the new level as soon as any node has it.
+    wait_for("the node's own level", || cluster.log(node).contains("so no node can return"));
+    assert!(!hold_command(&cluster, node).output().unwrap().status.success());
 
     restart(&mut cluster, node, &earlier());
     let status = wait_for_some("the release does not start", || cluster.try_wait(node).unwrap());
