@@ -98,7 +98,9 @@ impl Simulator {
         // Tables that go wrong between a comparison and its checkpoint can spread.
         let is_between_saves = |it: &mut Ledger| it.audit.compared.is_some() && it.audit.before_save.is_none();
         self.await_step("the engines do not compare their tables", |simulator| {
-            (0..simulator.plan.nodes).all(|node| simulator.with_ledger(node, is_between_saves))
+            // An engine that has not heard of its partner's return saves without a comparison.
+            let has_partner = simulator.with_ledger(node, |it| it.audit.has_partner);
+            has_partner && (0..simulator.plan.nodes).all(|node| simulator.with_ledger(node, is_between_saves))
         })?;
         self.env.borrow_mut().record_event(node, TraceEvent::Mishap { name: "gets wrong tables" });
         self.takeovers.quiet = random.chance(400_000);
