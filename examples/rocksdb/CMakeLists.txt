@@ -2,7 +2,7 @@
 #
 #   deploy/install-library PREFIX
 #   cmake -S examples/rocksdb -B build -DCMAKE_PREFIX_PATH=PREFIX -DCMAKE_BUILD_TYPE=Release && cmake --build build
-cmake_minimum_required(VERSION 3.16)
+cmake_minimum_required(VERSION 4.4)
 project(bank LANGUAGES CXX)
 
 find_package(plimsoll 0.1 REQUIRED)
@@ -12,5 +12,5 @@ find_package(PkgConfig REQUIRED)
 pkg_check_modules(rocksdb REQUIRED IMPORTED_TARGET rocksdb)
 
 add_executable(bank bank.cpp)
-target_compile_features(bank PRIVATE cxx_std_17)
+target_compile_features(bank PRIVATE cxx_std_23)
 target_link_libraries(bank PRIVATE plimsoll::plimsoll PkgConfig::rocksdb Threads::Threads)

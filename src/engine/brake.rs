@@ -63,7 +63,7 @@ impl SubmitAllowance {
     /// Changes the allowance, and returns its former value.
     fn change(&self, change: impl Fn(u64) -> u64) -> u64 {
         let changed = |left| Some(change(left)).filter(|next| *next != left);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, changed).unwrap_or_else(|left| left)
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, changed).unwrap_or_else(|left| left)
     }
 }
 

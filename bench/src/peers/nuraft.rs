@@ -46,7 +46,7 @@ fn compile(source: &Path, prefix: &Path, program: &Path) -> Result<(), String> {
     let unfinished = program.with_extension(std::process::id().to_string());
     let libraries = prefix.join("lib");
     let mut command = Command::new("c++");
-    command.args(["-std=c++17", "-O2", "-pthread", "-o"]).arg(&unfinished).arg(source);
+    command.args(["-std=c++23", "-O2", "-pthread", "-o"]).arg(&unfinished).arg(source);
     command.arg("-isystem").arg(prefix.join("include")).arg("-L").arg(&libraries);
     command.arg(format!("-Wl,-rpath,{}", libraries.display())).arg("-lnuraft");
     run(&mut command, "c++ for NuRaft's driver")?;
