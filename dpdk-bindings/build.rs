@@ -33,7 +33,8 @@ mod link {
             return Err(format!("libdpdk {version} is too old: 21.11 or later is needed"));
         }
         let mut shim = cc::Build::new();
-        shim.flag("-std=gnu11").flag("-Wall").flag("-Wextra");
+        // C23, under the name that the GCC of the container image knows, too.
+        shim.flag("-std=gnu2x").flag("-Wall").flag("-Wextra");
         // As system headers, so that the compiler does not warn about them.
         let flags = pkg_config("--cflags")?;
         let mut flags = flags.split_whitespace();

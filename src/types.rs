@@ -10,6 +10,7 @@ mod members;
 mod printable;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod random;
+mod rows;
 mod shared;
 
 use core::fmt;
@@ -32,6 +33,7 @@ pub use self::members::NodeSet;
 pub use self::members::{Members, StoreTags};
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::printable::printable;
+pub(crate) use self::rows::read_rows;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::shared::SharedBytes;
 use crate::limits::EPOCH_MAX;

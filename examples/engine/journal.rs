@@ -60,8 +60,8 @@ pub(crate) fn read_all(of: JournalKind, directory: &Path) -> io::Result<Vec<(u64
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(of.prefix()) {
             let bytes = fs::read(entry.path())?;
-            let whole = bytes.chunks_exact(NOTE_BYTES);
-            notes.extend(whole.map(|note| (number(&note[..8]), number(&note[8..]))));
+            let (whole, _) = bytes.as_chunks::<NOTE_BYTES>();
+            notes.extend(whole.iter().map(|note| (number(&note[..8]), number(&note[8..]))));
         }
     }
     Ok(notes)

@@ -130,7 +130,7 @@ impl BackupContent {
         let shard = self.shards.get_mut(first.shard as usize).ok_or("it has an unknown shard")?;
         if !first.is_entry() {
             let (before, state) = decode_base(piece, ShardId(first.shard))?;
-            shard.later_base = Some((before, state.to_vec())).filter(|_| before.index > shard.before.index);
+            shard.later_base = (before.index > shard.before.index).then(|| (before, state.to_vec()));
             return Ok(());
         }
         let known = record::records(piece).flatten().take_while(|entry| entry.header.index <= shard.last.index.0);

@@ -310,7 +310,7 @@ mod tests {
 
     impl PeerTransport for Fake {
         fn poll(&mut self, _now: Time, sink: &mut impl FnMut(PeerEvent<'_>)) -> usize {
-            let events: Vec<(bool, bool)> = self.events.drain(..).collect();
+            let events = std::mem::take(&mut self.events);
             for &(up, by_peer) in &events {
                 sink(if up { PeerEvent::Up(PEER) } else { PeerEvent::Down { peer: PEER, by_peer } });
             }

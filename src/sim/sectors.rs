@@ -66,7 +66,8 @@ impl SectorState {
     /// Notes a batch that is about to replace `held`, which begins at its place.
     pub(super) fn note_write(&mut self, write: PlacedBytes<'_>, held: &[u8]) {
         let PlacedBytes { sequence, segment, offset, bytes: batch } = write;
-        let sectors = held.chunks_exact(SECTOR_BYTES).take(batch.len().min(4 * BLOCK_BYTES_MAX) / SECTOR_BYTES);
+        let sectors =
+            held.as_chunks::<SECTOR_BYTES>().0.iter().take(batch.len().min(4 * BLOCK_BYTES_MAX) / SECTOR_BYTES);
         self.earlier.extend(sectors.enumerate().map(|(at, old)| ((segment, offset + at * SECTOR_BYTES), old.to_vec())));
         self.forget(&(segment, offset..offset + batch.len()));
         // Only the damage of a log's end lies at the place of a new batch, or after it. Its first block stays a hole.
@@ -444,7 +445,7 @@ impl Simulator {
 
     /// Returns whether a node's base may be all that is left of a committed entry.
     fn is_last_base(&self, env: &Environment, node: usize, shard: ShardId) -> bool {
-        let first = Some(env.plan.age.last).filter(|_| env.plan.age.is_old());
+        let first = env.plan.age.is_old().then_some(env.plan.age.last);
         let mut ids = env.oracle.shards[shard.0 as usize].iter().map(|(id, _)| id).chain(first);
         ids.any(|id| {
             !self.is_kept_elsewhere(env, node, (shard, id))

@@ -223,6 +223,7 @@ static void closed_connection_raises_no_sigpipe(void) {
     plimsoll_client *client = NULL;
     main_thread = pthread_self();
     rude_listener = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(rude_listener >= 0);
     CHECK(sigaction(SIGUSR2, &action, NULL) == 0);
     CHECK(bind(rude_listener, (struct sockaddr *)&address, len) == 0 && listen(rude_listener, 64) == 0);
     CHECK(getsockname(rude_listener, (struct sockaddr *)&address, &len) == 0);
@@ -240,11 +241,13 @@ static void holds_nothing_of_the_library(int own_socket) {
     char text[TEXT_BYTES];
     DIR *descriptors = opendir("/proc/self/fd");
     CHECK(descriptors != NULL);
+    const int directory = dirfd(descriptors);
+    CHECK(directory >= 0);
     for (const struct dirent *entry = readdir(descriptors); entry != NULL; entry = readdir(descriptors)) {
         const int descriptor = (int)strtol(entry->d_name, NULL, 10);
         if (descriptor <= STDERR_FILENO || descriptor == own_socket) continue;
         memset(text, 0, sizeof text);
-        CHECK(readlinkat(dirfd(descriptors), entry->d_name, text, sizeof text - 1) > 0);
+        CHECK(readlinkat(directory, entry->d_name, text, sizeof text - 1) > 0);
         CHECK(strstr(text, "io_uring") == NULL && strstr(text, "memfd:") == NULL);
         CHECK(strstr(text, "/lock") == NULL && strstr(text, "/lane") == NULL);
         struct sockaddr_storage address;
@@ -276,6 +279,7 @@ static void child_cannot_use_or_harm_the_handles(plimsoll_node *node, plimsoll_t
     *room = 'p';
     const struct sockaddr_in admin = loopback(admin_port);
     const int probe = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(probe >= 0);
     CHECK(TEMP_FAILURE_RETRY(connect(probe, (const struct sockaddr *)&admin, sizeof admin)) == 0);
     plimsoll_stamp stamp = commit(takeover);
     const pid_t child = fork();

@@ -24,7 +24,7 @@ impl Keyboard {
     pub(crate) fn next(&self, timeout: Duration) -> Option<u8> {
         let input = stdin();
         let ready = poll(&mut [PollFd::new(&input, PollFlags::IN)], Timespec::try_from(timeout).ok().as_ref());
-        let mut key = [b'q'];
+        let mut key = *b"q";
         ready.is_ok_and(|ready| ready > 0).then(|| rustix::io::read(&input, &mut key).map_or(b'q', |_| key[0]))
     }
 }

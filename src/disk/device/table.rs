@@ -135,8 +135,8 @@ impl SegmentTable {
         block[28..30].copy_from_slice(&self.lane.to_le_bytes());
         let first = number as usize * SLOTS_PER_BLOCK as usize;
         let slots = self.slots[first..].iter().take(SLOTS_PER_BLOCK as usize);
-        for (place, slot) in block[SLOTS_AT..].chunks_exact_mut(8).zip(slots) {
-            place.copy_from_slice(&slot.map_or(0, |segment| segment.0 + 1).to_le_bytes());
+        for (place, slot) in block[SLOTS_AT..].as_chunks_mut().0.iter_mut().zip(slots) {
+            *place = slot.map_or(0, |segment| segment.0 + 1).to_le_bytes();
         }
         let crc = crc32c(&block[4..BYTES]);
         block[..4].copy_from_slice(&crc.to_le_bytes());

@@ -168,7 +168,7 @@ impl Shard {
             // A shard that outgrows its share with this record still gets all of it.
             let is_begun_beside_engine = !needs_all && cx.streams.is_some() && self.keeper.is_taken();
             let is_exempt = self.keeper.is_for_machine() || is_begun_beside_engine;
-            let shard = Some(self.id).filter(|_| !is_exempt);
+            let shard = (!is_exempt).then_some(self.id);
             match room.and_then(|()| cx.log.room_for_class(shard, RecordClass::Record, payload.len())) {
                 Ok(()) if batch_bytes < BATCH_BYTES_MAX => {}
                 Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),

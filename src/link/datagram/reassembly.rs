@@ -368,8 +368,8 @@ impl ReassemblySlot {
         let words = until.div_ceil(64);
         let first = (0..words).find(|&word| gaps(word) != 0)?;
         let mut bitmap = [0; NACK_BYTES_MAX];
-        for (bytes, word) in bitmap.chunks_exact_mut(8).zip(first..words) {
-            bytes.copy_from_slice(&gaps(word).to_le_bytes());
+        for (bytes, word) in bitmap.as_chunks_mut().0.iter_mut().zip(first..words) {
+            *bytes = gaps(word).to_le_bytes();
         }
         let len_bytes = bitmap.iter().rposition(|&byte| byte != 0)? + 1;
         Some(MissingFragments { cut: self.cut, first: 64 * first, bitmap, len_bytes })

@@ -35,7 +35,7 @@ use crate::log::open::error::OpenError;
 use crate::log::shards::Shards;
 use crate::log::shards::disk_extent::DiskExtent;
 use crate::log::shards::memory_extent::LogPosition;
-use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId, Term, Vote, WriteSequence, crc32c};
+use crate::types::{ClusterId, EntryId, Index, NodeId, ShardId, Term, Vote, WriteSequence, crc32c, read_rows};
 
 /// Sequence of writes that hold an index. No batch reaches it.
 pub(in crate::log) const INDEX_WRITE: WriteSequence = WriteSequence(u64::MAX);
@@ -479,15 +479,14 @@ impl SegmentIndex {
             let row: ShardRow = bytemuck::pod_read_unaligned(&self.bytes[at..at + size_of::<ShardRow>()]);
             at += size_of::<ShardRow>();
             let len_bytes = row.extents as usize * size_of::<ExtentRow>();
-            let extents = self.bytes[at..at + len_bytes].chunks_exact(size_of::<ExtentRow>());
+            let extents = read_rows(&self.bytes[at..at + len_bytes]);
             at += len_bytes;
             let len_bytes = usize::from(row.members) * NAMED_MEMBERS_BYTES;
-            let members = self.bytes[at..at + len_bytes].chunks_exact(NAMED_MEMBERS_BYTES);
+            let members = read_rows(&self.bytes[at..at + len_bytes]);
             at += len_bytes;
             let base_payload = &self.bytes[at..at + row.base_bytes as usize];
             at += base_payload.len();
-            let members = members.map(bytemuck::pod_read_unaligned);
-            (row, extents.map(bytemuck::pod_read_unaligned), members, base_payload)
+            (row, extents, members, base_payload)
         })
     }
 }

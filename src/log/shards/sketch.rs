@@ -12,7 +12,7 @@ use bytemuck::{Pod, Zeroable, cast_slice};
 
 use crate::limits::{INDEX_MAX, TERM_MAX};
 use crate::log::format::members::NamedMembers;
-use crate::types::{EntryId, Index, Term};
+use crate::types::{EntryId, Index, Term, read_rows};
 
 /// Bits in [`TermRun::flags`]. `CONTINUES`: the previous run of the sketch has the entry before this run.
 pub(in crate::log) const CONTINUES: u64 = 1;
@@ -275,9 +275,9 @@ impl LogSketch {
             in_force: head.in_force,
             base: base.to_vec(),
             last_state: Index(head.last_state),
-            runs: runs.chunks_exact(size_of::<TermRun>()).map(bytemuck::pod_read_unaligned).collect(),
-            members: members.chunks_exact(size_of::<TermMembers>()).map(bytemuck::pod_read_unaligned).collect(),
-            lost: lost.chunks_exact(size_of::<LostRun>()).map(bytemuck::pod_read_unaligned).collect(),
+            runs: read_rows(runs).collect(),
+            members: read_rows(members).collect(),
+            lost: read_rows(lost).collect(),
         };
         sketch.is_valid().then_some(sketch)
     }

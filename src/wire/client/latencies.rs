@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 
 use bytemuck::{Pod, Zeroable};
 
-use crate::types::{Histogram, NodeId, crc32c};
+use crate::types::{Histogram, NodeId, crc32c, read_rows};
 use crate::wire::DecodeError;
 
 /// A stage of a record's way through a lane.
@@ -79,8 +79,7 @@ pub fn encode_latencies<'a>(stages: impl IntoIterator<Item = (RecordStage, &'a H
 
 /// Decodes the body of a reply. Skips stages that this build does not know.
 pub fn decode_latencies(body: &[u8]) -> impl Iterator<Item = (RecordStage, Histogram)> {
-    body.chunks_exact(size_of::<StageRow>()).filter_map(|row| {
-        let StageRow { stage, node, latencies } = bytemuck::pod_read_unaligned(row);
+    read_rows(body).filter_map(|StageRow { stage, node, latencies }| {
         let stage = match stage {
             1 => RecordStage::Turn,
             2 => RecordStage::Disk,

@@ -50,7 +50,7 @@ impl LogNeeds {
     #[cfg(feature = "node")]
     pub(crate) fn decode(body: &[u8]) -> LogNeeds {
         let (limit, shards) = body.split_at(size_of::<u64>());
-        let shards = shards.chunks_exact(size_of::<[u64; 2]>()).map(bytemuck::pod_read_unaligned::<[u64; 2]>);
+        let shards = crate::types::read_rows::<[u64; 2]>(shards);
         LogNeeds {
             limit_bytes: bytemuck::pod_read_unaligned(limit),
             shards: shards.map(|[shard, bytes]| (ShardId(shard as u32), bytes)).collect(),

@@ -37,7 +37,7 @@ fn first_segment(cluster: &Cluster, id: u32) -> PathBuf {
 
 /// Returns the highest version of the batches in a segment. `None` if the segment has no batch.
 fn highest_version(segment: &[u8]) -> Option<u8> {
-    segment.chunks_exact(512).filter(|block| block[4..8] == *b"PLMB").map(|header| header[8]).max()
+    segment.as_chunks::<512>().0.iter().filter(|block| block[4..8] == *b"PLMB").map(|header| header[8]).max()
 }
 
 /// Checks that a stopped node's data is sound, and that only the log of shard 0 has version 5.

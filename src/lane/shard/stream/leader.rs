@@ -106,7 +106,7 @@ impl ShardStream {
 
     pub(crate) fn note_appended(&mut self, stamp: Stamp) {
         if let Some(leader) = &mut self.leader {
-            leader.last_appended = leader.last_appended.max(Some(stamp).filter(|_| stamp.timestamp.0 > 0));
+            leader.last_appended = leader.last_appended.max((stamp.timestamp.0 > 0).then_some(stamp));
             leader.rejected.remove(&stamp);
         }
     }
