@@ -23,6 +23,7 @@ jobs:
           # The gate builds the earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/toolchains
       - run: .ci/run
 
   # Without privileges, the nodes use TCP and the blocking disk.

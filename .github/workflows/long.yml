@@ -35,4 +35,5 @@ jobs:
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$PWD"
+      - uses: ./.github/actions/toolchains
       - run: .ci/long ${{ matrix.part }}

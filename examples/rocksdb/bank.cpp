@@ -205,7 +205,7 @@ class Bank {
         if (reader_.joinable()) reader_.join();
         const plimsoll_stamp stamp = applied(db_);
         std::cout << "halt commits=" << timely << " reads=" << reads_ << " nanoseconds=" << time.count() << " epoch=" << stamp.epoch
-                  << " timestamp=" << stamp.timestamp << std::endl;
+                  << " timestamp=" << stamp.timestamp << '\n' << std::flush;
     }
 
     bool has_applied(plimsoll_stamp wanted) {
@@ -221,7 +221,7 @@ class Bank {
         }
         std::cout << "audit" << db_.read(describe_rows);
         db_.read([&](rocksdb::DB &db) { print_answers(db, settings_.answers); });
-        std::cout << std::endl;
+        std::cout << '\n' << std::flush;
     }
 
     template <typename Stream>

@@ -83,7 +83,7 @@ class Loop {
     }
 
     uint32_t await_lead() {
-        return *until([&] { return takeover.leading(); });
+        return until([&] { return takeover.leading(); }).value();
     }
 
     plimsoll_fate await_fate(plimsoll_stamp stamp) {
@@ -222,7 +222,7 @@ void loop_commits_and_reads(const plimsoll::Node &node) {
     CHECK(order_of(takeover.applied()) < order_of(stamp) && !takeover.has_ended() && !takeover.failure());
     CHECK(allocations == before);
     engine.is_blocked = false;
-    CHECK(order_of(*loop.until([&] { return takeover.poll_read(ticket); })) >= order_of(stamp));
+    CHECK(order_of(loop.until([&] { return takeover.poll_read(ticket); }).value()) >= order_of(stamp));
     CHECK(engine.own == RECORDS + 1 && takeover.poll_read(ticket));
 
     // Nothing but the read itself wakes the loop.
@@ -408,11 +408,11 @@ void forked_child_takes_no_signal(const plimsoll::Node &node) {
 // Commits a record at this engine. Repeats, because a busy machine may cause elections.
 plimsoll_stamp commit_as_leader(Loop &loop) {
     for (;;) {
-        const uint32_t epoch = *loop.until([&] {
+        const uint32_t epoch = loop.until([&] {
             const std::optional<uint32_t> leading = loop.takeover.leading();
             if (!leading) loop.takeover.request_lead();
             return leading;
-        });
+        }).value();
         const std::optional<plimsoll_stamp> stamp = loop.takeover.submit(0, epoch, "record");
         if (stamp && loop.await_fate(*stamp) == PLIMSOLL_FATE_SAFE) return *stamp;
     }
@@ -432,7 +432,7 @@ void loops_see_the_lead_move_and_a_follower_reads(char **configs) {
     const plimsoll_stamp stamp = commit_as_leader(first);
     first.takeover.cancel_lead_request();
     const plimsoll_read_ticket ticket = second.takeover.begin_read();
-    CHECK(order_of(*second.until([&] { return second.takeover.poll_read(ticket); })) >= order_of(stamp));
+    CHECK(order_of(second.until([&] { return second.takeover.poll_read(ticket); }).value()) >= order_of(stamp));
     CHECK(second_engine.all > 0 && second_engine.own == 0);
 
     std::thread deposed([&] { first.until([&] { return first.takeover.leading() != stamp.epoch; }); });

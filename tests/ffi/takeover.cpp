@@ -311,7 +311,7 @@ void next_engine_loads_the_checkpoint_and_fails_with_its_reason(const char *conf
     const plimsoll_stamp stamp = journal.takeover.submit(0, epoch, "poison").value();
     CHECK(journal.takeover.wait(stamp) == PLIMSOLL_FATE_UNKNOWN);
     await([&] { return journal.takeover.failure().has_value(); });
-    CHECK(journal.takeover.failure()->find("the table is full") != std::string::npos);
+    CHECK(journal.takeover.failure().value().find("the table is full") != std::string::npos);
     CHECK(journal.takeover.failure_cause() == PLIMSOLL_TAKEOVER_CAUSE_ENGINE);
     CHECK(fails_with(PLIMSOLL_ENDED, "the table is full", [&] { journal.takeover.stop(); }));
 }

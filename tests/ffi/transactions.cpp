@@ -41,9 +41,9 @@ class Sink : public plimsoll::Engine {
 };
 
 void expect_next(plimsoll::TransactionReader &reader, uint32_t stream, plimsoll_stamp stamp, std::string_view text) {
-    const auto transaction = reader.next(60s);
-    expect(transaction && transaction->stream == stream && plimsoll::text_of(*transaction) == text, "the transaction");
-    expect(transaction->stamp.epoch == stamp.epoch && transaction->stamp.timestamp == stamp.timestamp, "its stamp");
+    const auto transaction = reader.next(60s).value();
+    expect(transaction.stream == stream && plimsoll::text_of(transaction) == text, "the transaction");
+    expect(transaction.stamp.epoch == stamp.epoch && transaction.stamp.timestamp == stamp.timestamp, "its stamp");
 }
 
 void cluster_without_streams_is_refused(const char *config) {

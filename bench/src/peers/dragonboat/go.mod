@@ -1,10 +1,10 @@
 module plimsoll/bench/dragonboat
 
-go 1.22
+go 1.27
 
 require (
 	github.com/lni/dragonboat/v4 v4.0.0-20221229082114-168790480b9e
-	golang.org/x/sys v0.3.0
+	golang.org/x/sys v0.51.0
 )
 
 require (
