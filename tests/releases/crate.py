@@ -2,6 +2,7 @@
 
     crate.py MESSAGES document OUTPUT    writes the library's public items as rustdoc's JSON
     crate.py MESSAGES check MAIN...      checks the types of programs, and of their tests, against the library
+    crate.py MESSAGES link OUTPUT NAME   links the library as a shared one, with that soname
 
 `cargo doc` and `cargo check` would compile all dependencies again.
 """
@@ -85,6 +86,12 @@ def check(build: Build, scratch: Path, programs: list[str]) -> int:
     return 0
 
 
+def link(build: Build, output: str, soname: str) -> int:
+    command = ["rustc", "-", "--crate-type=cdylib", "-Cstrip=debuginfo", f"-Clink-arg=-Wl,-soname,{soname}"]
+    command += ["-o", output, *build.flags(["plimsoll"])]
+    return subprocess.run(command, input=b"extern crate plimsoll;", check=False).returncode
+
+
 def main() -> int:
     with tempfile.TemporaryDirectory() as scratch:
         match sys.argv[1:]:
@@ -92,6 +99,8 @@ def main() -> int:
                 return document(Build(Path(messages)), Path(scratch), output)
             case [messages, "check", *programs] if programs:
                 return check(Build(Path(messages)), Path(scratch), programs)
+            case [messages, "link", output, soname]:
+                return link(Build(Path(messages)), output, soname)
             case _:
                 print(__doc__, file=sys.stderr)
                 return 2
