@@ -50,7 +50,7 @@ class Build:
         for artifact in filter(None, map(self.artifact, names)):
             flags.append(f"--extern={artifact['target']['name']}={artifact['filenames'][0]}")
         libraries = (name for message in self.messages for name in message.get("filenames", []))
-        directories = {Path(name).parent for name in libraries if name.endswith(".rmeta")}
+        directories = {Path(name).parent for name in libraries if name.endswith((".rmeta", ".so"))}
         return flags + [f"-Ldependency={directory}" for directory in directories]
 
     def environment(self) -> dict[str, str]:
