@@ -101,7 +101,7 @@ fn tool(cluster: &Cluster, class: &str, arguments: &str) -> String {
         "kafka-topics" => format!("{JAVA}.TopicCommand"),
         "kafka-consumer-groups" => format!("{JAVA}.consumer.group.ConsumerGroupCommand"),
         "kafka-console-consumer" => format!("{JAVA}.consumer.ConsoleConsumer"),
-        _ => JAVA.replace("org.apache.kafka.tools", "kafka.admin.ConfigCommand"),
+        _ => format!("{JAVA}.ConfigCommand"),
     };
     let printed = output(&format!("{class} --bootstrap-server {} {arguments}", all_addresses(cluster))).join(" ");
     Vec::from_iter(printed.split_whitespace()).join(" ")

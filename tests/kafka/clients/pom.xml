@@ -10,11 +10,5 @@
       <artifactId>kafka-tools</artifactId>
       <version>4.4.0</version>
     </dependency>
-    <!-- kafka-configs is a part of the broker. -->
-    <dependency>
-      <groupId>org.apache.kafka</groupId>
-      <artifactId>kafka_2.13</artifactId>
-      <version>4.4.0</version>
-    </dependency>
   </dependencies>
 </project>
