@@ -43,6 +43,7 @@ struct ShardService {
 
 struct CheckedSubmit {
     acks: Acks,
+    len_bytes: usize,
     /// The commit index of the node that got the last attempt, at that time.
     node_commit: Option<Index>,
 }
@@ -87,8 +88,8 @@ impl ProducerChecker {
         self.sends_invalid && serial % 7 == 6
     }
 
-    pub(super) fn on_submit(&mut self, acks: Acks) {
-        self.submits.push(CheckedSubmit { acks, node_commit: None });
+    pub(super) fn on_submit(&mut self, acks: Acks, len_bytes: usize) {
+        self.submits.push(CheckedSubmit { acks, len_bytes, node_commit: None });
     }
 
     pub(super) fn on_sent(&mut self, env: &mut Environment, node: usize, serial: u64) {
@@ -113,6 +114,9 @@ impl ProducerChecker {
             | SubmitOutcome::LogFull
             | SubmitOutcome::Withdrawn => ReportedOutcome::Rejected,
             SubmitOutcome::Invalid if self.is_invalid(serial) => ReportedOutcome::Rejected,
+            SubmitOutcome::TooLong { max_bytes } if self.submits[serial as usize].len_bytes > max_bytes as usize => {
+                ReportedOutcome::Rejected
+            }
             _ => return env.oracle.fail(format!("{name} is valid, but ends as {outcome:?}")),
         };
         if latency.as_nanos() as u64 > 3 * self.deadline_ns {

@@ -217,6 +217,6 @@ impl SimProducer {
         let last_crc = record::payload_crc(payload.chunks(ENTRY_PAYLOAD_BYTES_MAX).next_back().unwrap_or_default());
         let call_ns = env.now_ns;
         submits.push(SubmitRecord { shard, key, last_crc, call_ns, return_ns: None, reported: None, committed: None });
-        self.checker.on_submit(acks);
+        self.checker.on_submit(acks, len_bytes);
     }
 }
