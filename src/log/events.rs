@@ -56,6 +56,9 @@ pub enum NoRoom {
     /// Temporary: writes in flight hold all memory, or the next segment is not ready.
     #[error("the log has no free memory or segment at the moment; retry later")]
     Busy,
+    /// Temporary if other nodes have room: the shard's last records become garbage once they are committed.
+    #[error("the log has no room until its last records are committed; retry later")]
+    AwaitsCommit,
     /// Permanent until an operator acts: all segments are full, and options or filesystem allow no other.
     #[error("the log is full; release old entries")]
     Full,

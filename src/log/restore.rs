@@ -147,7 +147,7 @@ impl<D: Disk, P: Parker> RestoredLog<D, P> {
             match room(&self.log) {
                 Ok(()) => return Ok(()),
                 Err(NoRoom::Busy) => self.turn()?,
-                Err(NoRoom::Full) => {
+                Err(NoRoom::Full | NoRoom::AwaitsCommit) => {
                     return Err(RestoreFailure::Full { capacity_bytes: self.log.space().usage().capacity_bytes });
                 }
             }

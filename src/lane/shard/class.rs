@@ -5,7 +5,32 @@ use crate::lane::context::Context;
 use crate::log::record::STATE_SESSION;
 use crate::log::{NoRoom, RecordClass};
 use crate::raft::Raft;
+use crate::types::{Index, Term, Time};
 use crate::wire::client::{BusyReason, Outcome, SNAPSHOT_SERIAL, SubmitRequest};
+
+/// Election timeouts without a commit after which a record stops waiting for the room that a commit makes.
+const COMMIT_WAIT_TIMEOUTS: u32 = 8;
+
+/// Limits the wait for [`NoRoom::AwaitsCommit`]. A waiting record blocks its connection, so full followers would
+/// otherwise never get the release that frees their logs.
+#[derive(Default)]
+pub(super) struct CommitWait {
+    /// The term and the commit index at which the wait has begun.
+    progress: (Term, Index),
+    since: Time,
+}
+
+impl CommitWait {
+    /// Notes that a record waits. Returns whether nothing has committed for so long that it must be rejected.
+    #[cold]
+    pub(super) fn has_expired<P: Platform>(&mut self, raft: &Raft, cx: &Context<P>) -> bool {
+        let progress = (raft.term(), raft.commit());
+        if self.progress != progress {
+            *self = CommitWait { progress, since: cx.now };
+        }
+        cx.now.since(self.since) >= COMMIT_WAIT_TIMEOUTS * cx.options.election_timeout
+    }
+}
 
 impl<P: Platform> Context<P> {
     /// Returns the class of a submit that fits one entry.

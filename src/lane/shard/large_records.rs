@@ -171,7 +171,10 @@ impl Shard {
             let shard = (!is_exempt).then_some(self.id);
             match room.and_then(|()| cx.log.room_for_class(shard, RecordClass::Record, payload.len())) {
                 Ok(()) if batch_bytes < BATCH_BYTES_MAX => {}
-                Ok(()) | Err(NoRoom::Busy) => return Ok(Admission::Deferred),
+                Err(NoRoom::AwaitsCommit) if self.commit_wait.has_expired(&self.raft, cx) => {
+                    return Err(Outcome::Busy(BusyReason::Room));
+                }
+                Ok(()) | Err(NoRoom::Busy | NoRoom::AwaitsCommit) => return Ok(Admission::Deferred),
                 Err(NoRoom::Full) => {
                     let max_bytes = cx.log.space().record_bytes_max(self.id);
                     if len_bytes > max_bytes as usize && !cx.log.space().is_filled() {

@@ -37,6 +37,7 @@ mod writer;
 use self::balance::LeaderBalance;
 use self::charter::ShardKeeper;
 use self::charter::releases::ShardReleases;
+use self::class::CommitWait;
 use self::duties::{LeaderDuties, lacks_sound_log};
 use self::noop::number_of_noop;
 use self::pending::PendingCommits;
@@ -85,6 +86,7 @@ pub(super) struct Shard {
     pub(super) duties: LeaderDuties,
     pub(super) blocked: BlockedWatch,
     pub(super) balance: LeaderBalance,
+    commit_wait: CommitWait,
     pub(super) commit_samples: CommitSamples,
     /// The gateway's last report on the shard.
     pub(super) gateway_report: GatewayReport,
@@ -130,6 +132,7 @@ impl Shard {
             duties: LeaderDuties::default(),
             blocked: BlockedWatch::default(),
             balance: LeaderBalance::new(position, options.lane),
+            commit_wait: CommitWait::default(),
             commit_samples: CommitSamples::default(),
             gateway_report: GatewayReport::default(),
             elections: 0,
@@ -156,7 +159,10 @@ impl Shard {
             None => match cx.room_for_record(class, submit) {
                 Ok(()) => self.append(cx, entry_of(submit), submit.payload),
                 Err(NoRoom::Full) => Err(self.reject_log_full(cx, submit.payload.len())),
-                Err(NoRoom::Busy) => {
+                Err(NoRoom::AwaitsCommit) if self.commit_wait.has_expired(&self.raft, cx) => {
+                    Err(Outcome::Busy(BusyReason::Room))
+                }
+                Err(NoRoom::Busy | NoRoom::AwaitsCommit) => {
                     cx.admission.is_log_busy = true;
                     return Admission::Deferred;
                 }

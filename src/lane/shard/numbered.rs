@@ -33,7 +33,7 @@ impl Shard {
         // A log that is full for records still lets a writer start, because that writer may have to release them.
         let appended = match cx.log.room_for_class(Some(self.id), RecordClass::Opening, 0) {
             Ok(()) => self.append(cx, entry, [][..].into()),
-            Err(NoRoom::Full) => Err(self.reject_log_full(cx, 0)),
+            Err(NoRoom::Full | NoRoom::AwaitsCommit) => Err(self.reject_log_full(cx, 0)),
             Err(NoRoom::Busy) => return Admission::Deferred,
         };
         match appended {

@@ -17,7 +17,7 @@ pub(super) fn settled_leader(segments_max: u64) -> Bench {
 }
 
 /// Runs a turn. The followers answer every append, and have written nothing beyond `written`.
-fn turn_with_stuck_followers(bench: &mut Bench, written: Index, fitness: Fitness) {
+pub(super) fn turn_with_stuck_followers(bench: &mut Bench, written: Index, fitness: Fitness) {
     bench.advance_clock(TEN_MS);
     bench.turn().unwrap();
     for (to, message) in bench.sent() {

@@ -149,10 +149,13 @@ impl RoomFacts for LogView<'_> {
             && self.0.shards.logs.iter().any(pins)
     }
 
-    fn awaits_garbage(&self) -> bool {
-        let own =
-            self.own().filter(|own| own.retention.drops_oldest(own.before.index) && self.0.keeper.rewrites.is_allowed);
-        own.is_some_and(|own| own.retention.applied() < own.last.index || self.0.keeper.needed.is_stale)
+    fn garbage_delay(&self) -> Option<NoRoom> {
+        let SpaceKeeper { needed, rewrites, .. } = self.0.keeper;
+        let own = self.own().filter(|own| own.retention.drops_oldest(own.before.index) && rewrites.is_allowed)?;
+        if own.retention.applied() < own.last.index {
+            return Some(NoRoom::AwaitsCommit);
+        }
+        needed.is_stale.then_some(NoRoom::Busy)
     }
 
     fn is_pinned_by_other(&self) -> bool {

@@ -132,8 +132,8 @@ pub(in crate::log) trait RoomFacts {
     fn is_pinned_by_state(&self) -> bool;
     /// Whether only uncommitted entries of other shards keep the log from a rewrite that would free room.
     fn awaits_other_commit(&self) -> bool;
-    /// Whether the shard drops its oldest records, and the log does not count its last records as garbage yet.
-    fn awaits_garbage(&self) -> bool;
+    /// The reason why the log does not count the shard's last records as garbage yet, if the shard drops its oldest.
+    fn garbage_delay(&self) -> Option<NoRoom>;
     /// Whether the log drops nothing until another shard commits more.
     fn is_pinned_by_other(&self) -> bool;
 }
@@ -160,8 +160,8 @@ impl LogFill {
             (true, false) => Ok(()),
             (true, true) if bytes <= self.beside_rewrite_bytes => Ok(()),
             (_, true) => Err(NoRoom::Busy),
-            (false, false) if self.machines > 0 && class == RecordClass::Record && facts.awaits_garbage() => {
-                Err(NoRoom::Busy)
+            (false, false) if self.machines > 0 && class == RecordClass::Record => {
+                Err(facts.garbage_delay().unwrap_or(NoRoom::Full))
             }
             (false, false) => Err(NoRoom::Full),
         }

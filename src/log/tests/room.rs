@@ -23,7 +23,7 @@ fn full_log_rejects_entries_and_accepts_votes_and_no_ops() {
         match log.space().room_for_replicated(&of_leader(1000)) {
             Ok(()) => append(&mut log, 1, 1, &[7; 1000]),
             Err(NoRoom::Full) => break log.last(ShardId(1)),
-            Err(NoRoom::Busy) => panic!("a disk that answers at once is never busy"),
+            Err(_) => panic!("a disk that answers at once is never busy"),
         };
         appended += 1;
         full_for_leaders += usize::from(log.room_for(1000) == Err(NoRoom::Full));

@@ -434,7 +434,7 @@ impl BatchWriter {
             NoRoom::Full if self.head.no_space.is_some() => {
                 ("the filesystem has no space for another segment, and the room reserved for votes is full", true)
             }
-            NoRoom::Full => {
+            NoRoom::Full | NoRoom::AwaitsCommit => {
                 ("every segment that the log may have is full, and so is the room reserved for votes", true)
             }
             NoRoom::Busy => ("writes in flight hold all memory, and the disk finishes none of them", false),

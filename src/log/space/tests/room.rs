@@ -32,8 +32,8 @@ impl RoomFacts for UnpinnedFacts {
     fn awaits_other_commit(&self) -> bool {
         false
     }
-    fn awaits_garbage(&self) -> bool {
-        false
+    fn garbage_delay(&self) -> Option<NoRoom> {
+        None
     }
     fn is_pinned_by_other(&self) -> bool {
         false
