@@ -22,11 +22,12 @@ pub(super) async fn commit_missing_offsets(
     member: &StoredMember,
 ) -> KafkaResult<()> {
     let now_ms = wall_clock_ms();
-    if !coordinator.writer.catalog.state().is_newly_restored(now_ms) {
+    if !coordinator.writer.catalog.state().awaits_groups(now_ms) {
         return Ok(());
     }
     // The catalog takes no offsets under an invalid name.
     coordinator.with_group(group, |_, _| Ok(()))?;
+    coordinator.writer.note_join(now_ms);
     let topics = all_subscribed_topics(member, protocol_type);
     let changes = coordinator.writer.catalog.state().reset_offsets(group, topics, now_ms);
     if changes.is_empty() {

@@ -464,6 +464,13 @@ impl CatalogWriter {
         }
     }
 
+    /// Notes that a member joins a group. Nothing waits for the commit: without it, a later join counts as the first.
+    pub(in crate::kafka) fn note_join(&self, now_ms: u64) {
+        if self.catalog.update(|state| state.note_join(now_ms)) {
+            self.writer.request_snapshot();
+        }
+    }
+
     /// Fails unless a majority confirms that no other node has changed the catalog.
     pub(in crate::kafka) async fn confirm(&self) -> KafkaResult<()> {
         self.writer.confirm().await.map_err(|_| ResponseError::NotCoordinator)

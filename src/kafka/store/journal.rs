@@ -452,6 +452,11 @@ impl JournalWriter {
         None
     }
 
+    /// Makes [`JournalWriter::next_writes`] append a snapshot soon.
+    pub(super) fn request_snapshot(&self) {
+        self.snapshot_wanted.notify_one();
+    }
+
     /// Appends a record. After an error, the record is not in the log, or no later one of this writer counts.
     pub(super) async fn append(&self, header: JournalHeader, body: &[&[u8]], acks: Acks) -> KafkaResult<Index> {
         self.submit(header, body, false, acks).await
@@ -531,7 +536,7 @@ impl JournalWriter {
         let mut committed = self.committed_snapshot.subscribe();
         let mut retained = first_retained().await?;
         if retained.is_none_or(|retained| *committed.borrow() < retained) {
-            self.snapshot_wanted.notify_one();
+            self.request_snapshot();
             let _ = committed.changed().await;
             // Records may have been appended between the search and the snapshot.
             retained = first_retained().await?;

@@ -27,6 +27,8 @@ pub(in crate::kafka) struct RaisedOffsets {
     pub(super) floor: i64,
     /// The streams that had a topic at a restore.
     streams: BTreeMap<u32, StreamOffsets>,
+    /// The time until which each joining group may be older than the last restore. [`super::resume`] sets it.
+    pub(super) groups_return_until_ms: u64,
 }
 
 /// Converts between the indexes of a stream and its offsets. Each element has the first index of a history, and the
@@ -45,12 +47,7 @@ impl RaisedOffsets {
             offsets.0.push((last.next().0, floor));
             (shard, offsets)
         });
-        *self = RaisedOffsets { floor, streams: continued.collect() };
-    }
-
-    /// Returns whether the last restore lies within `age_ms` of the time `now_ms`. The clocks of two machines differ.
-    pub(super) fn is_younger(&self, age_ms: u64, now_ms: u64) -> bool {
-        self.floor > 0 && now_ms.abs_diff(FIRST_MS + self.floor as u64 / OFFSETS_PER_MS) < age_ms
+        *self = RaisedOffsets { floor, streams: continued.collect(), groups_return_until_ms: u64::MAX };
     }
 
     pub(in crate::kafka) fn of_stream(&self, shard: u32) -> StreamOffsets {
@@ -95,7 +92,7 @@ mod tests {
     #[test]
     fn stored_extension_opens() {
         // The catalog is empty, and has the floor 100. Stream 3 has had the rise 100 since index 10.
-        let body = b"\x90\x01\x92\x64\x81\x03\x92\x92\x00\x00\x92\x0a\x64";
+        let body = b"\x90\x01\x93\x64\x81\x03\x92\x92\x00\x00\x92\x0a\x64\x07";
         let mut record = JournalRecord {
             index: Index(9),
             header: JournalHeader::default(),
@@ -105,6 +102,7 @@ mod tests {
         let mut catalog = CatalogState::default();
         assert_eq!(catalog.apply(&record), Some(()));
         assert_eq!([9, 10].map(|index| catalog.raised.of_stream(3).offset_of(Index(index))), [9, 110]);
+        assert_eq!([6, 7].map(|now_ms| catalog.awaits_groups(now_ms)), [true, false]);
         assert_eq!(catalog.snapshot(), body);
         assert_eq!(record.decode::<Vec<u8>>(), Some(Vec::new()), "release 0.1.3 reads the snapshot in this way");
 
@@ -113,10 +111,18 @@ mod tests {
     }
 
     #[test]
-    fn floor_tells_the_age_of_its_restore() {
-        let raised = restored(&RaisedOffsets::default(), NOW_MS, 9);
-        assert_eq!([0, 999, 1000].map(|later_ms| raised.is_younger(1000, NOW_MS + later_ms)), [true, true, false]);
-        assert!(!RaisedOffsets::default().is_younger(1000, FIRST_MS));
+    fn groups_have_an_hour_from_the_first_join_after_each_restore() {
+        let at_minute = |minute: u64| NOW_MS + minute * 60_000;
+        let mut catalog = CatalogState::default();
+        assert!(!catalog.note_join(NOW_MS) && !catalog.awaits_groups(NOW_MS));
+        for restore in [0, 1000] {
+            catalog.raised = restored(&catalog.raised, at_minute(restore), 9);
+            let len_bytes = catalog.snapshot().len();
+            let joins = [300, 359, 360].map(|minute| at_minute(restore + minute));
+            let seen = joins.map(|now_ms| (catalog.note_join(now_ms), catalog.awaits_groups(now_ms)));
+            assert_eq!(seen, [(true, true), (false, true), (false, false)]);
+            assert_eq!(catalog.snapshot().len(), len_bytes, "a full catalog must still fit its snapshot");
+        }
     }
 
     #[test]

@@ -13,7 +13,8 @@ use super::catalog::{CatalogChange, CatalogKey, CatalogValue, CommittedOffset};
 use super::catalog_state::CatalogState;
 use crate::kafka::groups::all_subscribed_topics;
 
-/// The time after a restore in which each joining group may be older than the restore.
+/// The time in which each joining group may be older than a restore. It begins with the first join, because any time
+/// may pass before the restored cluster runs and its clients find it.
 const RETURN_MS: u64 = 60 * 60 * 1000;
 
 impl CatalogState {
@@ -23,8 +24,17 @@ impl CatalogState {
     }
 
     /// Returns whether consumers may still be returning from the outage of a restore.
-    pub(in crate::kafka) fn is_newly_restored(&self, now_ms: u64) -> bool {
-        self.raised.is_younger(RETURN_MS, now_ms)
+    pub(in crate::kafka) fn awaits_groups(&self, now_ms: u64) -> bool {
+        now_ms < self.raised.groups_return_until_ms
+    }
+
+    /// Notes that a member joins a group. Returns whether it is the first since a restore.
+    pub(super) fn note_join(&mut self, now_ms: u64) -> bool {
+        let is_first = self.raised.groups_return_until_ms == u64::MAX;
+        if is_first {
+            self.raised.groups_return_until_ms = now_ms + RETURN_MS;
+        }
+        is_first
     }
 
     /// Returns the reset offset, if the cluster was restored.
