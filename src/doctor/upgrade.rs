@@ -166,8 +166,9 @@ fn owners(config: &Config, overview: &Overview, report: &mut Report) {
     if !shards_of(Purpose::Open).is_empty() {
         report.suboptimal(
             TOPIC,
-            "a state machine whose shard `plimsoll charter` shows as open is not protected from a release",
-            "after the upgrade, run one command of each such machine with this release",
+            "`plimsoll release` refuses the records of a shard that `plimsoll charter` shows as open",
+            "add --force where they are plain records. After the upgrade, run one command of each state machine with \
+             this release, so that it owns its shard",
         );
     }
     let machines = shards_of(Purpose::Machine);

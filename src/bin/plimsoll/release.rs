@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     /// Last index that nobody needs any more
     #[arg(long, value_name = "N")]
     through: u64,
-    /// Do not search an open shard for the writes of `plimsoll kv`. The state of a state machine's shard stays anyway
+    /// Take the records of an open shard for plain records. The state of a state machine's shard stays anyway
     #[arg(long)]
     force: bool,
 }
@@ -29,8 +29,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let (shard, through) = (ShardId(arguments.shard), Index(arguments.through));
     let is_released = match client.charter(shard, options.deadline)?.map_or(Purpose::Open, |it| it.purpose) {
         Purpose::Machine => release_store(&mut client, &options, shard, through).map(|_| true)?,
-        // The commands of a store of release 0.1.3 look like plain records.
-        Purpose::Open if !arguments.force => release_store(&mut client, &options, shard, through)?,
+        Purpose::Open if !arguments.force => release_unowned(&mut client, &options, shard, through)?,
         _ => false,
     };
     if !is_released {
@@ -53,6 +52,24 @@ fn check_end(shard: ShardId, through: Index, commit: Index) -> Result<(), Comman
         return Err(CommandError(format!("--through {through}: shard {shard} ends with {commit}; give at most that")));
     }
     Ok(())
+}
+
+/// Like [`release_store`], for a shard without an owner. Fails if it has other records, because the commands of a
+/// machine of release 0.1.3 look like plain records.
+fn release_unowned(
+    client: &mut Client,
+    options: &ClientOptions,
+    shard: ShardId,
+    through: Index,
+) -> Result<bool, CommandError> {
+    let is_released = release_store(client, options, shard, through)?;
+    if !is_released && client.has_unowned_records(shard, options.deadline)? {
+        return Err(CommandError(format!(
+            "nothing was released, because shard {shard} has no owner, and its records may be the commands of a state \
+             machine. If they are plain records, add --force. Otherwise let the machine store its state"
+        )));
+    }
+    Ok(is_released)
 }
 
 /// Releases the entries of a key-value store, after storing its state after them. Returns false, and does nothing, if

@@ -70,6 +70,14 @@ impl Client {
         Ok(ShardCharter::of(&self.leader_health(shard, timeout)?))
     }
 
+    /// Returns whether the shard may have unreleased records although it has no owner. Clients that do not state their
+    /// kind leave a shard so, and their records may be commands. Fails if no leader answers within `timeout`.
+    pub fn has_unowned_records(&mut self, shard: ShardId, timeout: Duration) -> Result<bool, ClientError> {
+        let report = self.leader_health(shard, timeout)?;
+        let is_open = ShardCharter::of(&report).is_none_or(|it| it.purpose == Purpose::Open);
+        Ok(is_open && is_free(&report) != Some(true))
+    }
+
     fn leader_health(&mut self, shard: ShardId, timeout: Duration) -> Result<HealthReport, ClientError> {
         self.request_leader(shard, timeout, Repeat::UntilDecided, |client, node, until| {
             client.leader_status(node, shard, until)?;

@@ -92,6 +92,19 @@ fn release_finds_a_store_after_many_plain_records() {
 }
 
 #[test]
+fn release_in_the_wrong_shard_keeps_a_machine_without_a_claim() {
+    let cluster = start("owners-unclaimed", &short_log(1));
+    let last = commit(&mut unmarked(&cluster), Submit::new(SHARD, &7_i64.to_le_bytes()));
+    let release = format!("release --shard 0 --through {last}");
+    assert!(run(&cluster, 2, &release).1.contains("may be the commands of a state machine"));
+    let mut client = Client::connect(options(&cluster)).unwrap();
+    assert!(client.has_unowned_records(SHARD, PATIENCE).unwrap());
+    run(&cluster, 0, &format!("{release} --force"));
+    assert!(!client.has_unowned_records(SHARD, PATIENCE).unwrap());
+    run(&cluster, 0, &release);
+}
+
+#[test]
 fn append_works_beside_an_engine_from_the_first_moment_on() {
     for has_bundles in [false, true] {
         let mut cluster = crate::cluster("owners-beside", &short_log(1));
