@@ -177,6 +177,10 @@ impl ProducerConnections {
                         return Some(ConnectionEvent::Reset { node });
                     }
                 }
+                // The production client refuses a node of another founding. Its terms would end a search too early.
+                TcpPacket::Hello if is_present && env.nodes[node].is_second_founder => {
+                    return Some(ConnectionEvent::Reset { node });
+                }
                 TcpPacket::Hello if is_present && env.nodes[node].paused => {
                     self.schedule(env.now_ns + env.plan.election_ns / 2, node, id, TcpPacket::Hello);
                 }
