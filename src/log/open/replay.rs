@@ -143,8 +143,13 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
 
     /// Continues after the hole at which the scan stands. Returns false if no batch follows it.
     fn pass_hole(&mut self) -> Result<bool, OpenError> {
-        let (begin, incarnation) = (self.scanner.next.into(), self.last().incarnation);
+        let (begin, incarnation) = (LogPosition::from(self.scanner.next), self.last().incarnation);
+        let records_end = self.scanner.previous.as_ref().map(|last| BatchRange::new(last).end);
         let Some(end) = self.scanner.bridge_hole().map_err(OpenError::Disk)? else { return Ok(false) };
+        // The last batch may be a torn one whose header has returned. Its longer replacement then fills the padding.
+        if let Some(padding) = records_end.filter(|end| end.segment == begin.segment) {
+            self.add_loose(&(padding..begin), incarnation)?;
+        }
         self.indexes.note_restarted(self.scanner.previous.map_or(0, |lost| lost.sequence));
         self.add_hole(begin..end, incarnation).map(|()| true)
     }
@@ -161,17 +166,22 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
 
     /// Notes a hole and its loose entries. `incarnation` is that of the batch before it.
     fn add_hole(&mut self, places: core::ops::Range<LogPosition>, incarnation: u32) -> Result<(), OpenError> {
-        let shards = &mut self.shards;
         for part in split_by_segment(places, self.scanner.disk.segment_bytes()) {
-            shards.add_hole(part.clone());
-            let searched = self.scanner.each_loose_entry((&part, incarnation), |place, entry| {
-                if let Some(position) = shards.find_or_add(ShardId(entry.header.shard)) {
-                    shards.logs[position].add_loose(&entry, place);
-                }
-            });
-            searched.map_err(OpenError::Disk)?;
+            self.shards.add_hole(part.clone());
+            self.add_loose(&part, incarnation)?;
         }
         Ok(())
+    }
+
+    /// Notes the loose entries in a part of one segment.
+    fn add_loose(&mut self, part: &core::ops::Range<LogPosition>, incarnation: u32) -> Result<(), OpenError> {
+        let shards = &mut self.shards;
+        let searched = self.scanner.each_loose_entry((part, incarnation), |place, entry| {
+            if let Some(position) = shards.find_or_add(ShardId(entry.header.shard)) {
+                shards.logs[position].add_loose(&entry, place);
+            }
+        });
+        searched.map_err(OpenError::Disk)
     }
 
     /// Turns a doubtful end into a hole. The rest of the log may rely on the lost batches: an index omits a vote that

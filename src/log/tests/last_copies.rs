@@ -77,6 +77,23 @@ fn entry_behind_a_misplaced_batch_is_loose_although_that_batch_seems_to_go_on() 
     assert!(log.shards.logs[1].patches.loose.iter().any(|extent| extent.indexes().contains(&2)));
 }
 
+/// The disk goes back to the header of a torn batch, whose records its longer replacement has repeated.
+#[test]
+fn entry_in_the_padding_of_a_batch_that_has_returned_is_loose() {
+    let pool = BufferPool::new(12);
+    let [mut torn, mut replaced] = [(); 2].map(|()| voted_log(&pool));
+    let at = torn.writer.head().next.offset as usize;
+    append_durably(&mut torn, SHARD.0, 3, &[7; 600]);
+    append(&mut replaced, SHARD.0, 3, &[7; 600]);
+    for payload in [PRECIOUS, b"later", b"proof", b"last"] {
+        append_durably(&mut replaced, SHARD.0, 3, payload);
+    }
+    let mut image = close(replaced);
+    image.0.get_mut(&0).unwrap()[at..at + 512].copy_from_slice(&close(torn).0[&0][at..at + 512]);
+    let log = open_with_peers(image, &pool).unwrap().0;
+    assert!(log.shards.logs[1].patches.loose.iter().any(|extent| extent.indexes().contains(&2)));
+}
+
 /// A peer in doubt takes its floor from the sketch. With a shorter log there, it would forget acknowledged entries.
 #[test]
 fn sketch_states_the_whole_log_although_no_peer_sends_a_lost_entry() {
