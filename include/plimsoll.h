@@ -549,10 +549,11 @@ typedef struct plimsoll_engine {
     // `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
     // May be null only with `prepare_save`, or with the option `no_checkpoints`.
     const char *(*save)(void *context, const char *directory);
-    // Replaces the tables by the files in the directory, or by empty tables if it is null. Read or copy the files, and
-    // do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
-    // engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
-    // null only with the option `no_checkpoints`.
+    // Replaces the tables by the files in the directory, or by empty tables if it is null. The directory is a private
+    // copy, which is deleted after the call; only the files that `save` has linked must not be changed. The first
+    // callback after `last_bookmark`; runs again if the log has dropped records that the engine lacks. An engine with
+    // durable tables deletes its bookmark, and any bookmark in the loaded tables. May be null only with the option
+    // `no_checkpoints`.
     const char *(*load)(void *context, const char *directory);
     // The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     const char *(*start_leading)(void *context, uint32_t epoch);
@@ -621,6 +622,9 @@ typedef struct plimsoll_engine_extras {
     // from. No record is applied during the call. A failure only skips one comparison, and an empty text does so
     // silently.
     const char *(*digest_tables)(void *context, struct plimsoll_table_digest *digest);
+    // Replaces `prepare_save`, and gets the directory that `write_view` will get. An engine links its unchanging files
+    // here, before it can delete them. A linked file is read and sent only once, however many checkpoints have it.
+    const char *(*prepare_save_in)(void *context, const char *directory, void **view);
 } plimsoll_engine_extras;
 
 // A part of a record.

@@ -4,6 +4,7 @@ mod access;
 mod change;
 mod charter;
 mod checksum;
+pub(crate) mod digest;
 mod histogram;
 mod level;
 mod members;

@@ -76,6 +76,10 @@ class Engine {
     /// far, and returns at once. May throw `NotNow`. After an empty result, `save` is used from then on.
     virtual PinnedView prepare_save() { return {}; }
 
+    /// Like `prepare_save`, which the default calls, with the directory that the view will get. Link the files that never
+    /// change here, before the engine can delete them. Such a file is read and sent only once.
+    virtual PinnedView prepare_save_in(const std::string & /*directory*/) { return prepare_save(); }
+
     /// For tables that survive a restart: returns the last bookmark that is stored in them, or a bookmark of zeros. With a
     /// bookmark, `apply` continues after it, and `load` runs only if the log cannot be read from there.
     virtual std::optional<plimsoll_bookmark> last_bookmark() { return std::nullopt; }
@@ -128,7 +132,7 @@ class Engine {
     static plimsoll_engine_extras extras() {
         plimsoll_engine_extras table{};
         table.size_bytes = sizeof table;
-        table.prepare_save = on_prepare_save;
+        table.prepare_save_in = on_prepare_save_in;
         table.write_view = on_write_view;
         table.last_bookmark = on_last_bookmark;
         table.store_bookmark = on<plimsoll_bookmark, &Engine::store_bookmark>;
@@ -187,9 +191,9 @@ class Engine {
         return postponable(context, [&](Engine &engine) { engine.save(directory); });
     }
 
-    static const char *on_prepare_save(void *context, void **view) {
+    static const char *on_prepare_save_in(void *context, const char *directory, void **view) {
         return postponable(context, [&](Engine &engine) {
-            PinnedView pinned = engine.prepare_save();
+            PinnedView pinned = engine.prepare_save_in(directory);
             if (pinned) *view = std::make_unique<PinnedView>(std::move(pinned)).release();
         });
     }

@@ -8,7 +8,7 @@ use ring::digest::{Context, SHA256};
 use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, shard_path};
 use crate::checkpoint::{self, Manifest};
 use crate::log::record;
-use crate::types::{EntryId, ShardId, crc32c};
+use crate::types::{EntryId, ShardId};
 use crate::watermark::choice::{base_shows_bundles, entry_shows_bundles};
 use crate::watermark::cut::CutOrigin;
 use crate::watermark::replay::ReplayQueue;
@@ -121,7 +121,7 @@ pub(super) fn read_origin(checkpoint: &Path) -> Result<CutOrigin, String> {
     };
     let damaged = |what: String| format!("the checkpoint {} is damaged: {}{what}", checkpoint.display(), file.name);
     let state = fs::read(checkpoint.join(&file.name)).map_err(|error| damaged(format!(": {error}")))?;
-    if crc32c(&state) != file.crc {
+    if !file.matches(&state[..], &mut |_| true).is_ok_and(|is_whole| is_whole) {
         return Err(damaged(" does not match its checksum".to_owned()));
     }
     Ok(CutOrigin { covered, replica: ReplayQueue::decode(&state, usize::MAX) })

@@ -1,18 +1,24 @@
 //! The list of a checkpoint's files: text that a person can read.
 //! ```text
-//! plimsoll-checkpoint 1
+//! plimsoll-checkpoint 2
 //! cluster 00c0ffee00c0ffee
-//! covers 4711              a line for each shard, from 0 on: the last index
-//! file 1048576 89abcdef tables
-//! end 01234567             CRC32C of all lines before
+//! covers 4711                   a line for each shard, from 0 on: the last index
+//! digest 1 00000000c0ffee00     the version and the value of the tables' digest, if the engine has one
+//! file 1048576 SHA256 tables    the length, the checksum and the name
+//! link 1048576 SHA256 17.sst    a file that the engine has linked, and so never changes
+//! end 01234567                  CRC32C of all lines before
 //! ```
+//! Version 1 has neither `digest` nor `link`, and a file has its CRC32C. Release 0.1.3 reads only that version.
 
 use std::fmt::Write as _;
 
+use super::FileChecksum;
 use crate::limits::SHARDS_MAX;
-use crate::types::{ClusterId, Index, ShardId, crc32c};
+use crate::types::digest::TableDigest;
+use crate::types::{ClusterId, ClusterLevel, Index, ShardId, crc32c};
 
-const TITLE: &str = "plimsoll-checkpoint 1";
+const TITLE_1: &str = "plimsoll-checkpoint 1";
+const TITLE_2: &str = "plimsoll-checkpoint 2";
 
 /// Content of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +27,8 @@ pub struct Manifest {
     pub cluster: ClusterId,
     /// The last covered index of each shard, from shard 0 on.
     pub covered: Vec<Index>,
+    /// The digest of the saved tables. They must have the same digest after a load.
+    pub digest: Option<TableDigest>,
     /// All files except the manifest, by name.
     pub files: Vec<CheckpointFile>,
 }
@@ -32,8 +40,10 @@ pub struct CheckpointFile {
     pub name: String,
     /// Length in bytes.
     pub len_bytes: u64,
-    /// CRC32C of the content.
-    pub crc: u32,
+    /// Checksum of the content.
+    pub checksum: FileChecksum,
+    /// Whether an engine has linked the file into the checkpoint, which declares that it never changes.
+    pub is_linked: bool,
 }
 
 impl Manifest {
@@ -56,15 +66,28 @@ impl Manifest {
         self.cluster == other.cluster && other.first_uncovered(&self.covered).is_some()
     }
 
+    /// Returns the level that a cluster needs for this manifest.
+    pub(crate) fn level(&self) -> ClusterLevel {
+        let is_new = |file: &CheckpointFile| file.is_linked || file.checksum.identifies_content();
+        if self.digest.is_some() || self.files.iter().any(is_new) { ClusterLevel::Own } else { ClusterLevel::Last }
+    }
+
+    fn title(&self) -> &'static str {
+        if self.level() == ClusterLevel::Last { TITLE_1 } else { TITLE_2 }
+    }
+
     /// Returns the text of the manifest.
     pub fn encode(&self) -> String {
-        let Manifest { cluster, covered, files } = self;
-        let mut text = format!("{TITLE}\ncluster {:016x}\n", cluster.0);
+        let Manifest { cluster, covered, digest, files } = self;
+        let mut text = format!("{}\ncluster {:016x}\n", self.title(), cluster.0);
         for index in covered {
             let _ = writeln!(text, "covers {index}");
         }
-        for CheckpointFile { name, len_bytes, crc } in files {
-            let _ = writeln!(text, "file {len_bytes} {crc:08x} {name}");
+        if let Some(TableDigest { version, value }) = digest {
+            let _ = writeln!(text, "digest {version} {value:016x}");
+        }
+        for CheckpointFile { name, len_bytes, checksum, is_linked } in files {
+            let _ = writeln!(text, "{} {len_bytes} {checksum} {name}", if *is_linked { "link" } else { "file" });
         }
         let crc = crc32c(text.as_bytes());
         let _ = writeln!(text, "end {crc:08x}");
@@ -81,14 +104,14 @@ impl Manifest {
         }
         // A file's name may end with a carriage return.
         let mut lines = body.split_terminator('\n');
-        if lines.next() != Some(TITLE) {
+        let Some(title @ (TITLE_1 | TITLE_2)) = lines.next() else {
             return Err("its manifest has a format that this build does not read".to_owned());
-        }
-        let mut manifest = Manifest { cluster: ClusterId(0), covered: Vec::new(), files: Vec::new() };
+        };
+        let mut manifest = Manifest { cluster: ClusterId(0), covered: Vec::new(), digest: None, files: Vec::new() };
         for line in lines {
             manifest.read_line(line).ok_or_else(|| format!("its manifest has an invalid line: {line}"))?;
         }
-        Ok(manifest)
+        if title == manifest.title() { Ok(manifest) } else { Err(damaged()) }
     }
 
     fn read_line(&mut self, line: &str) -> Option<()> {
@@ -97,11 +120,15 @@ impl Manifest {
             ("covers", index) if self.covered.len() < SHARDS_MAX as usize => {
                 self.covered.push(Index(index.parse().ok()?));
             }
-            ("file", file) => {
+            ("digest", digest) => {
+                let (version, value) = digest.split_once(' ')?;
+                self.digest = Some(TableDigest::new(version.parse().ok()?, u64::from_str_radix(value, 16).ok()?));
+            }
+            (kind @ ("file" | "link"), file) => {
                 let mut words = file.splitn(3, ' ');
-                let (len_bytes, crc) = (words.next()?.parse().ok()?, u32::from_str_radix(words.next()?, 16).ok()?);
+                let (len_bytes, checksum) = (words.next()?.parse().ok()?, FileChecksum::parse(words.next()?)?);
                 let name = words.next().filter(|name| is_file_name(name))?.to_owned();
-                self.files.push(CheckpointFile { name, len_bytes, crc });
+                self.files.push(CheckpointFile { name, len_bytes, checksum, is_linked: kind == "link" });
             }
             _ => return None,
         }

@@ -4,47 +4,28 @@
 //! log or checkpoint alone. The merged checkpoint has the engine's files of the one that has replayed more, and the
 //! deferred records of both. [`crate::watermark::replay`] explains why that is complete.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::{fs, io};
 
-use super::{AtPath as _, Checkpoint, CheckpointStore, FETCHED, MANIFEST, Manifest, REPLICA};
-use super::{remove, sync, sync_file, write_manifest};
+use super::writer::sync_file;
+use super::{AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, REPLICA, remove, write_manifest};
 use crate::types::ShardId;
 
-/// The result of [`CheckpointStore::adopt`].
-#[derive(Debug)]
-pub(crate) enum Adoption {
-    /// The newest checkpoint covers all that the fetched one did.
-    Newest(Checkpoint),
-    /// The fetched checkpoint had this damage, and was deleted.
-    Damaged(String),
-}
-
 impl CheckpointStore {
-    /// The directory for a checkpoint that is being fetched.
-    pub(crate) fn fetched_path(&self) -> PathBuf {
-        self.directory.join(FETCHED)
-    }
-
-    /// Deletes the rest of an interrupted transfer, if the newest checkpoint covers as much.
-    pub(crate) fn remove_fetched(&self, newest: &Checkpoint) -> io::Result<()> {
-        match Checkpoint::open(self.fetched_path()) {
-            Ok(fetched) if !fetched.manifest.covers_more_than(&newest.manifest) => remove(&fetched.path),
-            _ => Ok(()),
-        }
-    }
-
     /// Makes a fetched checkpoint, whose files are durable, the newest one. The result also covers all that the
-    /// previous newest one covers, unless that one is damaged.
-    pub(crate) fn adopt(&self, path: &Path) -> io::Result<Adoption> {
-        let mut fetched = Checkpoint::open(path.to_owned())?;
+    /// previous newest one covers, unless that one is damaged. Deletes a checkpoint with a damaged file, and fails.
+    pub(crate) fn adopt(&self, path: &Path) -> io::Result<Checkpoint> {
+        let fetched = Checkpoint::open(path.to_owned())?;
         if let Some(what) = fetched.find_damage(|_| true)? {
             remove(path)?;
-            return Ok(Adoption::Damaged(what));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the copy is damaged: {what}")));
         }
+        self.adopt_verified(fetched)
+    }
+
+    /// Like [`CheckpointStore::adopt`], for files that match their checksums.
+    pub(super) fn adopt_verified(&self, mut fetched: Checkpoint) -> io::Result<Checkpoint> {
+        let path = &fetched.path.clone();
         // An engine that saves often would otherwise overtake every merge.
         let names = self.lock()?;
         let own = match self.newest() {
@@ -57,17 +38,20 @@ impl CheckpointStore {
         {
             names.sync_all().at("flush", &self.directory)?;
             remove(path)?;
-            return Ok(Adoption::Newest(merged));
+            return Ok(merged);
         }
         // A file that is newer than its manifest would make the scrubber read the checkpoint again.
-        if let Some(last_write) = fetched.lengths_and_times().into_iter().flatten().map(|(_, time)| time).max() {
+        let names_of_files = fetched.manifest.files.iter().map(|file| file.name.as_str()).chain([MANIFEST]);
+        if let Some(last_write) =
+            names_of_files.filter_map(|name| path.join(name).metadata().ok()?.modified().ok()).max()
+        {
             let _ = fetched.open_file(MANIFEST).and_then(|manifest| manifest.set_modified(last_write));
         }
         self.share(path)?;
         fetched.path = self.path_of(self.next_number()?);
         fs::rename(path, &fetched.path).at("rename", path)?;
         names.sync_all().at("flush", &self.directory)?;
-        Ok(Adoption::Newest(fetched))
+        Ok(fetched)
     }
 
     /// Finishes a checkpoint that covers all that either covers. Returns `None` if that would need a damaged file of
@@ -90,12 +74,12 @@ impl CheckpointStore {
         let covered = shards.map(|shard| own.covered(shard).max(fetched.covered(shard))).collect();
         let writer = self.begin(own.manifest.cluster, covered)?;
         writer.write_replica(&replica)?;
-        let mut manifest = Manifest { covered: writer.covered, ..later.manifest.clone() };
+        let mut manifest = Manifest { covered: writer.covered().to_vec(), ..later.manifest.clone() };
         for file in &mut manifest.files {
             if file.name == REPLICA {
-                *file = sync_file(&writer.path, REPLICA.to_owned())?;
+                *file = sync_file(&writer.path, REPLICA.to_owned(), file.checksum.kind())?;
             } else {
-                link_or_copy(later, &file.name, &writer.path.join(&file.name))?;
+                later.link_or_copy(&file.name, &writer.path.join(&file.name))?;
             }
         }
         write_manifest(&writer.path, &manifest.encode())?;
@@ -103,19 +87,7 @@ impl CheckpointStore {
         let finished = self.path_of(writer.number);
         fs::rename(&writer.path, &finished).at("rename", &writer.path)?;
         super::remove_wrapper(&writer.path);
-        drop(writer.lock);
+        drop(writer);
         Checkpoint::open(finished).map(Some)
     }
-}
-
-/// Gives a file of a checkpoint a second name. Copies it if the filesystem has no hard links, or if the kernel allows
-/// none to a file of another user.
-fn link_or_copy(from: &Checkpoint, name: &str, to: &Path) -> io::Result<()> {
-    let mut file = from.open_file(name)?;
-    if rustix::fs::linkat(&*from.lock, name, rustix::fs::CWD, to, rustix::fs::AtFlags::empty()).is_err() {
-        let mode = file.metadata().at("read", &from.path.join(name))?.permissions().mode() & 0o644;
-        let mut copy = File::options().write(true).create_new(true).mode(mode).open(to).at("create", to)?;
-        io::copy(&mut file, &mut copy).at("copy a file to", to)?;
-    }
-    sync(to)
 }

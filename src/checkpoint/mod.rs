@@ -4,8 +4,10 @@
 //! ```text
 //! checkpoints/0000000041/              manifest, replica, and the engine's own files
 //!             0000000042/
-//!             0000000043.unfinished/   being written, in a subdirectory with a random name
+//!             0000000043.unfinished/   being written or loaded, in a subdirectory with a random name
 //!             fetched.unfinished/      being fetched from another node
+//!             searched                 the place of the search for decay
+//!             decayed-FILE/            empty: a file that the engine links has decayed
 //!             founding                 the founding of the cluster that the checkpoints belong to
 //!             0000000007.of-FOUNDING/  set aside, because it may belong to another cluster
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
@@ -24,39 +26,52 @@
 //! replaces a damaged one.
 
 mod access;
+mod checksum;
 mod damage;
+#[cfg(feature = "node")]
+mod decay;
 mod divergence;
 #[cfg(feature = "node")]
 mod label;
+mod lend;
 mod manifest;
+#[cfg(feature = "node")]
 mod merge;
 mod misuse;
 mod path_error;
+mod shared;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "node")]
+mod transfer;
+#[cfg(feature = "node")]
 mod watch;
+mod writer;
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::{Errno, retry_on_intr};
 
 pub(crate) use self::access::{READ_ONLY_REMEDY, create_private, is_own};
+pub use self::checksum::FileChecksum;
+#[cfg(feature = "node")]
+pub(crate) use self::decay::{DamageReport, DecaySearch};
+pub(crate) use self::lend::LentCheckpoint;
 pub use self::manifest::{CheckpointFile, Manifest};
-pub(crate) use self::merge::Adoption;
 use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 #[cfg(feature = "node")]
+pub(crate) use self::transfer::{Transfer, TransferEnd};
+#[cfg(feature = "node")]
 pub(crate) use self::watch::ChangeWatch;
+pub use self::writer::CheckpointWriter;
 use crate::os::errno::is_lost_data;
 use crate::os::flock::LockedFile;
 use crate::os::fork;
-use crate::os::random::random_u64;
-use crate::types::{ClusterId, Index, ShardId, crc32c_append};
+use crate::types::{Index, ShardId};
 use crate::watermark::replay::ReplayQueue;
 
 /// Name of the file with the state of the replica.
@@ -73,12 +88,6 @@ const KEPT: usize = 2;
 
 const UNFINISHED: &str = ".unfinished";
 
-/// Directory of a transfer that is not complete.
-const FETCHED: &str = "fetched.unfinished";
-
-/// Length of one read while checksums are computed.
-const READ_BYTES: usize = 1 << 20;
-
 /// The checkpoints of one node. Its methods may run in several processes at once.
 #[derive(Clone, Debug)]
 pub struct CheckpointStore {
@@ -93,20 +102,6 @@ pub struct Checkpoint {
     lock: LockedFile,
 }
 
-/// A checkpoint that is being written. Dropping it without [`CheckpointWriter::save`] abandons it.
-#[derive(Debug)]
-#[must_use]
-pub struct CheckpointWriter {
-    store: CheckpointStore,
-    number: u64,
-    path: PathBuf,
-    cluster: ClusterId,
-    covered: Vec<Index>,
-    /// The content of the file `replica`, if the library has written it.
-    replica: OnceLock<Vec<u8>>,
-    lock: LockedFile,
-}
-
 impl CheckpointStore {
     /// Uses the checkpoints in this directory, which may not exist yet.
     pub fn new(directory: PathBuf) -> CheckpointStore {
@@ -116,41 +111,6 @@ impl CheckpointStore {
     /// The directory with all checkpoints.
     pub fn directory(&self) -> &Path {
         &self.directory
-    }
-
-    /// Starts a checkpoint that covers each shard up to an entry.
-    pub fn begin(&self, cluster: ClusterId, covered: Vec<Index>) -> io::Result<CheckpointWriter> {
-        self.create()?;
-        let sharing = self.sharing()?;
-        if sharing.is_some_and(|sharing| sharing.is_guest) {
-            self.remove_own_abandoned()?;
-        }
-        loop {
-            let number = self.next_number()?;
-            let path = self.directory.join(format!("{number:010}{UNFINISHED}"));
-            match create_private(&path) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
-                created => created.at("create", &path)?,
-            }
-            let lock = lock_for_writing(&path);
-            // The node may have deleted it before it was locked.
-            if path.exists() {
-                let lock = lock?;
-                sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
-                let path = path.join(format!("{:016x}", random_u64()));
-                create_private(&path).at("create", &path)?;
-                sharing.map_or(Ok(()), |sharing| sharing.share(&path))?;
-                return Ok(CheckpointWriter {
-                    store: self.clone(),
-                    number,
-                    path,
-                    cluster,
-                    covered,
-                    replica: OnceLock::new(),
-                    lock,
-                });
-            }
-        }
     }
 
     /// Returns the newest finished checkpoint, if there is one. Does not read the engine's files: see
@@ -167,6 +127,12 @@ impl CheckpointStore {
     /// Opens all finished checkpoints, from the newest on.
     pub(crate) fn open_all(&self) -> io::Result<Vec<io::Result<Checkpoint>>> {
         Ok(self.finished()?.iter().rev().filter_map(|path| open_finished(path)).collect())
+    }
+
+    /// Returns the path of the newest finished checkpoint, unless the store cannot be read.
+    #[cfg(feature = "node")]
+    pub(crate) fn newest_path(&self) -> Option<PathBuf> {
+        self.finished().ok()?.pop()
     }
 
     /// Returns the finished checkpoints, oldest first.
@@ -210,17 +176,6 @@ impl CheckpointStore {
             }
         }
         result
-    }
-
-    /// Deletes the abandoned checkpoints of this user. They may have private directories, which the node cannot delete.
-    fn remove_own_abandoned(&self) -> io::Result<()> {
-        for path in self.unfinished()? {
-            if path.symlink_metadata().is_ok_and(|found| is_own(&found)) {
-                // The node tries, too, and reports a directory that stays.
-                let _ = remove_if_unused(&path);
-            }
-        }
-        Ok(())
     }
 
     /// Returns the checkpoints that are being written, or were abandoned.
@@ -292,12 +247,6 @@ fn lock(directory: &Path, operation: FlockOperation) -> io::Result<LockedFile> {
     lock_file(file, operation, directory)
 }
 
-/// Keeps an unfinished checkpoint from being deleted. A forked child keeps this lock, because it may go on writing
-/// after its parent was killed.
-fn lock_for_writing(directory: &Path) -> io::Result<LockedFile> {
-    lock_file(open_directory(directory).at("open", directory)?, FlockOperation::LockExclusive, directory)
-}
-
 fn open_directory(directory: &Path) -> Result<File, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     retry_on_intr(|| rustix::fs::open(directory, flags, Mode::empty())).map(File::from)
@@ -339,130 +288,6 @@ pub(crate) fn write_manifest(directory: &Path, text: &str) -> io::Result<()> {
     sync(directory)
 }
 
-/// Writes the state of a replica into an unfinished checkpoint.
-fn write_replica(directory: &Path, replica: &ReplayQueue) -> io::Result<Vec<u8>> {
-    let path = directory.join(REPLICA);
-    let mut state = Vec::new();
-    replica.encode(&mut state);
-    fs::write(&path, &state).at("write", &path)?;
-    Ok(state)
-}
-
-/// Writes the replica's file again if the engine has emptied or replaced the directory. No engine loads without it.
-fn keep_replica(directory: &Path, state: &[u8]) -> io::Result<()> {
-    let path = directory.join(REPLICA);
-    if !path.exists() {
-        return fs::write(&path, state).at("write", &path);
-    }
-    if fs::read(&path).at("read", &path)? == state {
-        return Ok(());
-    }
-    let what = format!("{}: this name belongs to the library; give the engine's file another one", path.display());
-    Err(io::Error::new(io::ErrorKind::InvalidInput, what))
-}
-
-impl CheckpointWriter {
-    /// The directory for the engine's files. They may have any names but `manifest` and `replica`.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// The last entry of each shard that the checkpoint covers.
-    pub(crate) fn covered(&self) -> &[Index] {
-        &self.covered
-    }
-
-    /// Abandons the checkpoint, and deletes its files at once.
-    pub(crate) fn discard(self) {
-        remove_wrapper(&self.path);
-    }
-
-    /// Writes the state of the replica.
-    pub(crate) fn write_replica(&self, replica: &ReplayQueue) -> io::Result<()> {
-        write_replica(&self.path, replica).map(|state| drop(self.replica.set(state)))
-    }
-
-    /// Makes all files durable and finishes the checkpoint. The node's log may then drop the entries that it covers.
-    /// Returns the node's newest checkpoint. That is another one, and this one is deleted, if this one covers less of a
-    /// shard: another replica or node was ahead.
-    ///
-    /// Files beside the directory, such as `DIRECTORY.tmp`, are deleted. The first with content causes a warning in the
-    /// process's log.
-    ///
-    /// # Errors
-    /// If a file cannot be read or written, if the directory contains anything but files, or if all files were
-    /// written beside it. Also in a forked child: it may write the files, but its parent saves them.
-    pub fn save(self) -> io::Result<Checkpoint> {
-        self.lock.check_process()?;
-        self.check_strays()?;
-        let CheckpointWriter { store, number, path, cluster, covered, replica, lock: _writing } = self;
-        // No child keeps the lock that makes readers wait.
-        let lock = lock(&path, FlockOperation::LockExclusive)?;
-        replica.get().map_or(Ok(()), |state| keep_replica(&path, state))?;
-        let mut files = Vec::new();
-        // The engine may have given its files any mode.
-        store.share(&path)?;
-        for entry in fs::read_dir(&path).at("read", &path)? {
-            let entry = entry.at("read", &path)?;
-            let name = entry.file_name().into_string().ok().filter(|name| !name.contains('\n'));
-            let Some(name) = name.filter(|_| entry.file_type().is_ok_and(|kind| kind.is_file())) else {
-                let what =
-                    format!("{}: a checkpoint may contain only files with names in UTF-8", entry.path().display());
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
-            };
-            files.push(sync_file(&path, name)?);
-        }
-        files.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-        let manifest = Manifest { cluster, covered, files };
-        write_manifest(&path, &manifest.encode())?;
-        store.share(&path)?;
-        let names = store.lock()?;
-        if let Ok(Some(newest)) = store.newest()
-            && newest.manifest.covers_more_than(&manifest)
-        {
-            remove_wrapper(&path);
-            return Ok(newest);
-        }
-        let mut finished = store.path_of(number);
-        if store.finished()?.last() >= Some(&finished) {
-            // Another one was started later, and finished earlier.
-            finished = store.path_of(store.next_number()?);
-        }
-        fs::rename(&path, &finished).at("rename", &path)?;
-        names.sync_all().at("flush", &store.directory)?;
-        remove_wrapper(&path);
-        // Others may read it now.
-        retry_on_intr(|| flock(&*lock, FlockOperation::LockShared)).at("lock", &finished)?;
-        Ok(Checkpoint { path: finished, manifest, lock })
-    }
-}
-
-/// Makes a file durable, and returns its entry for the manifest.
-fn sync_file(directory: &Path, name: String) -> io::Result<CheckpointFile> {
-    let path = directory.join(&name);
-    let file = File::open(&path).at("open", &path)?;
-    file.sync_all().at("flush", &path)?;
-    let (len_bytes, crc) = checksum(file, &mut |_| true).at("read", &path)?;
-    Ok(CheckpointFile { name, len_bytes, crc })
-}
-
-/// Returns the length and the CRC32C of a file. Calls `pace` with the length of each read, and fails as interrupted if
-/// that returns false.
-fn checksum(file: File, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<(u64, u32)> {
-    let (mut len_bytes, mut crc) = (0, 0);
-    let mut bytes = vec![0; READ_BYTES];
-    loop {
-        match retry_on_intr(|| rustix::io::read(&file, &mut bytes[..]))? {
-            0 => return Ok((len_bytes, crc)),
-            read if !pace(read) => return Err(io::ErrorKind::Interrupted.into()),
-            read => {
-                crc = crc32c_append(crc, &bytes[..read]);
-                len_bytes += read as u64;
-            }
-        }
-    }
-}
-
 impl Checkpoint {
     pub(crate) fn open(path: PathBuf) -> io::Result<Checkpoint> {
         let lock = lock(&path, FlockOperation::LockShared)?;
@@ -480,6 +305,15 @@ impl Checkpoint {
     /// Opens a finished checkpoint and reads all its files. An error of the kind `InvalidData` describes damage. Calls
     /// `pace` with the length of each read, and fails as interrupted if that returns false.
     pub(crate) fn open_verified(path: &Path, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<Checkpoint> {
+        let checkpoint = Checkpoint::open_checked(path)?;
+        checkpoint
+            .manifest
+            .find_damage(path, |_| true, pace)?
+            .map_or(Ok(checkpoint), |what| Err(damage_of(path, &what)))
+    }
+
+    /// Opens a finished checkpoint, and reads only its manifest. An error of the kind `InvalidData` describes damage.
+    fn open_checked(path: &Path) -> io::Result<Checkpoint> {
         let lock = match lock(path, FlockOperation::LockShared) {
             Err(error) if is_lost_data(cause_of(&error)) => return Err(damage_of(path, &error.to_string())),
             lock => lock?,
@@ -489,10 +323,7 @@ impl Checkpoint {
             text => text.at("read", &path.join(MANIFEST))?,
         };
         let manifest = Manifest::decode(&String::from_utf8_lossy(&text)).map_err(|what| damage_of(path, &what))?;
-        match manifest.find_damage(path, |_| true, pace)? {
-            Some(what) => Err(damage_of(path, &what)),
-            None => Ok(Checkpoint { path: path.to_owned(), manifest, lock }),
-        }
+        Ok(Checkpoint { path: path.to_owned(), manifest, lock })
     }
 
     /// Reads the state of the replica. Each stream gets room for `bytes_max` of deferred records.
@@ -544,28 +375,6 @@ impl Checkpoint {
 
     fn find_damage(&self, is_chosen: impl Fn(&str) -> bool) -> io::Result<Option<String>> {
         self.manifest.find_damage(&self.path, is_chosen, &mut |_| true)
-    }
-}
-
-impl Manifest {
-    /// Describes the first chosen file in `directory` that is missing or damaged. An error says nothing about the
-    /// files: the process may lack descriptors, memory or rights, or `pace` has returned false.
-    pub(crate) fn find_damage(
-        &self,
-        directory: &Path,
-        is_chosen: impl Fn(&str) -> bool,
-        pace: &mut dyn FnMut(usize) -> bool,
-    ) -> io::Result<Option<String>> {
-        for CheckpointFile { name, len_bytes, crc } in self.files.iter().filter(|file| is_chosen(&file.name)) {
-            let path = directory.join(name);
-            match File::open(&path).and_then(|file| checksum(file, pace)) {
-                Ok(found) if found == (*len_bytes, *crc) => {}
-                Ok(_) => return Ok(Some(format!("{name} does not match its checksum"))),
-                Err(error) if is_damage(&error) => return Ok(Some(format!("{name}: {error}"))),
-                Err(error) => return Err(error).at("read", &path),
-            }
-        }
-        Ok(None)
     }
 }
 

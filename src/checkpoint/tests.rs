@@ -1,15 +1,18 @@
 //! Checkpoints in a fresh directory.
 #![allow(clippy::unwrap_used)]
 
+mod shared;
+
 use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 
 use super::*;
 use crate::support::{TempDir, temp_dir};
+use crate::types::digest::TableDigest;
 use crate::types::random::Random;
-use crate::types::{Epoch, Stamp, Timestamp};
+use crate::types::{ClusterId, Epoch, Stamp, Timestamp};
 use crate::watermark::ControlRecord;
 
-struct TestStore(CheckpointStore, #[expect(dead_code, reason = "removes the files")] TempDir);
+struct TestStore(CheckpointStore, TempDir);
 
 impl TestStore {
     fn new() -> TestStore {
@@ -88,9 +91,14 @@ fn directories_within_a_checkpoint_are_rejected() {
 
 #[test]
 fn manifests_survive_encoding_and_damaged_ones_are_rejected() {
-    let file = |name: &str| CheckpointFile { name: name.to_owned(), len_bytes: 12, crc: 0xabc };
+    let file = |name: &str| CheckpointFile {
+        name: name.to_owned(),
+        len_bytes: 12,
+        checksum: FileChecksum::Crc32c(0xabc),
+        is_linked: false,
+    };
     let files = vec![file("end 0"), file("with a space")];
-    let manifest = Manifest { cluster: ClusterId(9), covered: vec![Index(0), Index(77)], files };
+    let manifest = Manifest { cluster: ClusterId(9), covered: vec![Index(0), Index(77)], digest: None, files };
     let text = manifest.encode();
     assert_eq!(Manifest::decode(&text).as_ref(), Ok(&manifest));
     let mut random = Random::new(3);
@@ -148,7 +156,7 @@ fn merged_checkpoint_holds_each_record_of_both_once() {
         let (store, peer) = (TestStore::new(), TestStore::new());
         store.save_replica(own);
         let fetched = peer.save_replica(other);
-        let Adoption::Newest(merged) = store.0.adopt(&fetched).unwrap() else { panic!("no file is damaged") };
+        let merged = store.0.adopt(&fetched).unwrap();
         assert!(!fetched.exists());
         merged.verify().unwrap();
         assert_eq!(store.0.newest().unwrap().unwrap().manifest().covered, [Index(20), Index(21)]);
@@ -168,15 +176,12 @@ fn merged_checkpoint_has_no_damaged_file() {
         let (store, peer) = (TestStore::new(), TestStore::new());
         let both = [store.save_replica(read[0]), peer.save_replica(read[1])];
         fs::write(both[side].join(file), "decayed").unwrap();
-        match store.0.adopt(&both[1]).unwrap() {
-            Adoption::Newest(adopted) => {
-                adopted.verify().unwrap();
-                Ok(adopted.manifest().covered.iter().map(|index| index.0 as u8).collect::<Vec<_>>())
-            }
-            Adoption::Damaged(what) => Err(what),
-        }
+        store.0.adopt(&both[1]).map(|adopted| {
+            adopted.verify().unwrap();
+            adopted.manifest().covered.iter().map(|index| index.0 as u8).collect::<Vec<_>>()
+        })
     };
-    assert_eq!(adopt([AHEAD, BEHIND], 1, "tables").unwrap_err(), "tables does not match its checksum");
+    assert!(adopt([AHEAD, BEHIND], 1, "tables").unwrap_err().to_string().contains("tables does not match"));
     for file in ["tables", REPLICA, MANIFEST] {
         assert_eq!(adopt([AHEAD, BEHIND], 0, file).unwrap(), BEHIND, "the fetched one replaces a damaged {file}");
     }
@@ -351,38 +356,19 @@ fn abandoned_path_is_not_used_again_and_a_replaced_directory_stays() {
 }
 
 #[test]
-fn checkpoint_fails_if_all_files_are_beside_the_directory() {
+fn checkpoint_fails_if_anything_is_left_beside_the_directory() {
     let store = TestStore::new();
-    for (suffix, stray, has_other_file, is_saved) in [
-        ("tables", "rows", false, false),
-        (".db", "rows", false, false),
-        ("tables", "", true, true),
-        (".tmp", "rows", true, true),
-        ("tmp", "rows", true, true),
-    ] {
+    for (suffix, has_other_file) in [("tables", false), ("tables", true), (".tmp", true), ("db/tables", true)] {
         let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
-        fs::write(format!("{}{suffix}", writer.path().display()), stray).unwrap();
+        let stray = PathBuf::from(format!("{}{suffix}", writer.path().display()));
+        fs::create_dir_all(stray.parent().unwrap()).and_then(|()| fs::write(stray, "rows")).unwrap();
         if has_other_file {
             fs::write(writer.path().join("index"), "keys").unwrap();
         }
-        assert_eq!(writer.save().is_ok(), is_saved);
-        assert_eq!(store.0.newest().unwrap().is_some(), is_saved);
+        assert!(writer.save().unwrap_err().to_string().contains("put a slash"));
+        assert!(store.0.newest().unwrap().is_none());
     }
     store.0.begin(ClusterId(7), vec![Index(2)]).unwrap().save().expect("an engine without tables saves no file");
-}
-
-#[test]
-fn directory_beside_the_directory_counts_like_a_file() {
-    let store = TestStore::new();
-    for (suffix, content, warns) in [("db", "rows", true), ("db", "", false), (".tmp", "rows", true)] {
-        let writer = store.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
-        fs::write(writer.path().join("version"), "1").unwrap();
-        let inner = PathBuf::from(format!("{}{suffix}/inner", writer.path().display()));
-        fs::create_dir_all(&inner).unwrap();
-        fs::write(inner.join("tables"), content).unwrap();
-        assert_eq!(writer.tolerated_stray().unwrap().is_some(), warns);
-        writer.save().unwrap();
-    }
 }
 
 #[test]

@@ -1,15 +1,15 @@
-//! Notices that somebody writes to the newest checkpoint, without reading its files. An engine does that if it opens
-//! them in place, or links them to its tables.
+//! Notices that somebody writes to the newest checkpoint, without reading its files. An engine does that if it changes
+//! a file that it has linked.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use super::misuse::LengthsAndTimes;
-use super::{Checkpoint, CheckpointStore};
+use super::shared::FileVersion;
+use super::{CheckpointStore, MANIFEST};
 
-/// The newest checkpoint and its files at the last look.
+/// The newest checkpoint at the last look, with the version of each listed file and then of the manifest.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeWatch(Option<(PathBuf, LengthsAndTimes)>);
+pub(crate) struct ChangeWatch(Option<(PathBuf, Vec<Option<FileVersion>>)>);
 
 impl ChangeWatch {
     /// Returns whether the newest checkpoint may have changed since the last call, or since it was finished.
@@ -19,19 +19,17 @@ impl ChangeWatch {
             Ok(None) => return false,
             Err(error) => return error.kind() == ErrorKind::InvalidData,
         };
-        let files = newest.lengths_and_times();
-        let has_changed = match &self.0 {
-            Some((path, before)) if *path == newest.path => *before != files,
-            _ => !fits_manifest(&newest, &files),
+        let listed = &newest.manifest.files;
+        let names = listed.iter().map(|file| file.name.as_str()).chain([MANIFEST]);
+        let found = Vec::from_iter(names.map(|name| FileVersion::at(&newest.path.join(name))));
+        let has_changed = match (&self.0, found[listed.len()]) {
+            (Some((path, before)), _) if *path == newest.path => *before != found,
+            (_, Some(manifest)) => {
+                !listed.iter().zip(&found).all(|(file, found)| found.is_some_and(|it| it.fits(file, manifest)))
+            }
+            (_, None) => true,
         };
-        self.0 = Some((newest.path, files));
+        self.0 = Some((newest.path, found));
         has_changed
     }
-}
-
-/// Returns whether each file has its listed length, and is no newer than the manifest.
-fn fits_manifest(checkpoint: &Checkpoint, files: &LengthsAndTimes) -> bool {
-    let Some(Some((_, finished_at))) = files.last() else { return false };
-    let mut pairs = checkpoint.manifest.files.iter().zip(files);
-    pairs.all(|(listed, found)| found.is_some_and(|(bytes, time)| bytes == listed.len_bytes && time <= *finished_at))
 }

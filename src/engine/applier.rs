@@ -16,7 +16,7 @@ use super::options::LeadershipOptions;
 use super::port::StreamPort;
 use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
-use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TakeoverError, TakeoverErrorKind};
+use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TableDigest, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::Bundle;
 use crate::ring::trace::ApplyTrace;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
@@ -41,6 +41,14 @@ pub(crate) enum DueSave {
     Pinned(io::Result<PinnedView>),
     /// The caller runs `save`.
     Blocking,
+}
+
+/// The tables of a checkpoint.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredTables<'a> {
+    pub(crate) directory: &'a Path,
+    /// The digest that the tables had when they were saved.
+    pub(crate) digest: Option<TableDigest>,
 }
 
 impl<P: StreamPort> TakeoverState<P> {
@@ -86,6 +94,8 @@ pub(crate) struct Applier<E> {
     pub(crate) engine: E,
     streams: u32,
     has_bundles: bool,
+    /// Whether the options allow calls of `digest_tables`.
+    takes_digests: bool,
     /// The first epoch whose end was not passed to the engine.
     epoch: Epoch,
     /// Whether nothing was applied since the last load.
@@ -120,6 +130,7 @@ impl<E: Engine> Applier<E> {
             engine,
             streams: options.bundled_streams.unwrap_or(options.streams),
             has_bundles: options.bundled_streams.is_some(),
+            takes_digests: options.digest_every.is_some(),
             epoch: Epoch(0),
             has_loaded: false,
             announced: None,
@@ -186,7 +197,7 @@ impl<E: Engine> Applier<E> {
     /// Keeps durable tables that hold all records of the checkpoint. After an error, only another load may follow.
     pub(crate) fn load(
         &mut self,
-        directory: Option<&Path>,
+        tables: Option<StoredTables<'_>>,
         epochs: &EpochState,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), TakeoverError> {
@@ -195,7 +206,9 @@ impl<E: Engine> Applier<E> {
         if !self.keeps_tables(epochs) {
             self.ahead_until = None;
             lock(&state.ledger).audit.on_load();
-            self.engine.load(directory).map_err(|error| TakeoverError::of_function("load", &error))?;
+            let loaded = self.engine.load(tables.map(|tables| tables.directory));
+            loaded.map_err(|error| TakeoverError::of_function("load", &error))?;
+            tables.and_then(|tables| tables.digest).map_or(Ok(()), |saved| self.check_loaded(saved, state))?;
             self.flushed = Bookmark::default();
         }
         self.epoch = replayable(epochs).epoch;
@@ -204,6 +217,34 @@ impl<E: Engine> Applier<E> {
         epochs.registry().closed_epochs().for_each(|last| ledger.note_epoch_end(last));
         ledger.give_up_before(self.epoch);
         Ok(())
+    }
+
+    /// Fails if the tables that were just loaded are not the tables that were saved.
+    fn check_loaded(
+        &mut self,
+        saved: TableDigest,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Result<(), TakeoverError> {
+        let Some(loaded) = self.present_digest(state).filter(|loaded| loaded.contradicts(saved)) else { return Ok(()) };
+        Err(TakeoverErrorKind::Engine.error(format!(
+            "the engine's tables have the digest {:016x} after `load`, but had {:016x} when they were saved: `save` or \
+             `load` leaves something out, or `digest_tables` needs a mend and a new version",
+            loaded.value, saved.value
+        )))
+    }
+
+    /// Returns the digest of the tables as they are, if the engine supplies one.
+    pub(crate) fn present_digest(&mut self, state: &TakeoverState<impl StreamPort>) -> Option<TableDigest> {
+        if !self.takes_digests || lock(&state.ledger).audit.is_off {
+            return None;
+        }
+        state.count_step();
+        let answer = self.engine.digest_tables();
+        state.count_step();
+        if let Ok(None) = answer {
+            lock(&state.ledger).audit.on_digest(DigestRound::default(), Ok(None));
+        }
+        answer.ok().flatten()
     }
 
     /// Applies the safe records of `replay`, and the bundles that it has passed. `read` has the last entry of each
@@ -447,7 +488,13 @@ impl<E: Engine> Applier<E> {
     }
 
     /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.
-    pub(crate) fn due_save(&mut self, now: Time, state: &TakeoverState<impl StreamPort>) -> Option<DueSave> {
+    /// `prepare` asks the engine for a view.
+    pub(crate) fn due_save(
+        &mut self,
+        now: Time,
+        state: &TakeoverState<impl StreamPort>,
+        mut prepare: impl FnMut(&mut E) -> io::Result<Option<PinnedView>>,
+    ) -> Option<DueSave> {
         let mut ledger = lock(&state.ledger);
         if !self.saves.is_due(now, &mut ledger) {
             let must_ask = ledger.audit.take_first_question();
@@ -463,9 +510,9 @@ impl<E: Engine> Applier<E> {
             return Some(DueSave::Blocking);
         }
         drop(ledger);
-        let Some(view) = self.engine.prepare_save().transpose() else {
+        let Some(view) = prepare(&mut self.engine).transpose() else {
             lock(&state.ledger).has_blocking_save = true;
-            return self.due_save(now, state);
+            return self.due_save(now, state, prepare);
         };
         self.saves.begin(now, &mut lock(&state.ledger));
         Some(DueSave::Pinned(view))

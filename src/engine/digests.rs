@@ -11,6 +11,7 @@
 use core::time::Duration;
 
 use super::options::LeadershipOptions;
+use crate::types::digest::TableDigest;
 use crate::types::{NodeSet, Stamp, Time, Timestamp};
 use crate::watermark::hints::TableStanding;
 use crate::wire::client::LeaseAnswer;
@@ -22,23 +23,6 @@ const NOTICE_RENEWALS: u32 = 5;
 /// That time doubles with each round that ends early without a comparison, at most this many times.
 const DOUBLINGS_MAX: u32 = 3;
 
-/// A checksum of an engine's tables. [`Engine::digest_tables`](super::Engine::digest_tables) returns it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TableDigest {
-    /// Names the method of the checksum. Only digests of one version are compared.
-    pub version: u32,
-    /// The checksum.
-    pub value: u64,
-}
-
-impl TableDigest {
-    /// Creates a digest.
-    pub fn new(version: u32, value: u64) -> TableDigest {
-        TableDigest { version, value }
-    }
-}
-
 /// An engine's part in the comparisons.
 #[derive(Debug, Default)]
 pub(crate) struct TableAudit {
@@ -49,7 +33,7 @@ pub(crate) struct TableAudit {
     /// The last digest of the present tables.
     pub(super) own: RoundDigest,
     /// Whether the engine supplies no digests.
-    is_off: bool,
+    pub(super) is_off: bool,
     was_asked: bool,
     /// The error of a digest, until it is logged.
     pub(super) failure: Option<String>,

@@ -10,7 +10,7 @@ use super::news::{LedgerNews, LedgerView};
 use super::port::StreamPort;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
-use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time};
+use crate::types::{ClusterLevel, Epoch, Index, NodeId, ShardId, Stamp, Time};
 use crate::wire::client::{LeaseAnswer, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
 use crate::wire::engine::{AdvertisedAddress, EngineSurvey};
 
@@ -93,6 +93,8 @@ pub(crate) struct Ledger {
     pub(crate) log_used_permille: u16,
     /// The length of the longest record beside the entries of other owners. `None` if the node has not stated it.
     pub(crate) record_bytes_max: Option<usize>,
+    /// The highest level of the cluster that a node has stated.
+    pub(crate) level: ClusterLevel,
     pub(crate) wants_lead: bool,
     /// Whether the program wants to know if the engine has caught up.
     pub(crate) wants_probe: bool,
@@ -180,6 +182,7 @@ impl Ledger {
         self.spares = answer.spares;
         self.resync_order = answer.resync;
         self.record_bytes_max = usize::try_from(answer.record_bytes_max).ok().filter(|max| *max > 0);
+        self.level = self.level.max(ClusterLevel::from_number(answer.level));
         self.serving = answer.serving.iter().next().map(|node| (node, answer.address));
     }
 

@@ -84,12 +84,12 @@ use std::io;
 use std::path::Path;
 
 pub use self::batch::SafeBatch;
-pub use self::digests::TableDigest;
 pub use self::error::{TakeoverError, TakeoverErrorKind};
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
 pub use self::shell::{ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverOptions, TakeoverWatch};
+pub use crate::types::digest::TableDigest;
 use crate::types::{Epoch, ShardId, Stamp};
 pub use crate::wire::engine::EngineState;
 
@@ -117,6 +117,9 @@ pub trait Engine: Send + 'static {
     /// `manifest` and `replica`. The takeover makes them durable. An error of the kind `WouldBlock` postpones the
     /// checkpoint. Any other error is reported, and the checkpoint is tried again after a pause.
     ///
+    /// A hard link to a file of the tables declares that this file never changes. It is then read and sent only once,
+    /// however many checkpoints have it.
+    ///
     /// An engine that starts with empty tables saves or pins them once, so that the takeover can warn early. A panic in
     /// that call is only logged.
     fn save(&mut self, directory: &Path) -> io::Result<()> {
@@ -129,6 +132,13 @@ pub trait Engine: Send + 'static {
     /// returns `None` is not asked again, and saves with [`Engine::save`].
     fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
         Ok(None)
+    }
+
+    /// Like [`Engine::prepare_save`], which the default calls, with the directory that the view will get. An engine
+    /// links its unchanging files here, before it can delete them, and leaves the slow work to the view.
+    fn prepare_save_in(&mut self, directory: &Path) -> io::Result<Option<PinnedView>> {
+        let _ = directory;
+        self.prepare_save()
     }
 
     /// Returns the last bookmark that is stored in the engine's own tables, or [`Bookmark::default`] if they have none.
@@ -148,9 +158,11 @@ pub trait Engine: Send + 'static {
         Ok(())
     }
 
-    /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The files
-    /// must not be changed, and may be deleted after the call. An engine with durable tables deletes its bookmark, and
-    /// any bookmark in the loaded tables.
+    /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The
+    /// directory is a private copy, which is deleted after the call. Only the files that `save` has linked must not be
+    /// changed. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables.
+    ///
+    /// The call counts as failed if [`Engine::digest_tables`] then differs from its value at the time of `save`.
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
     /// engine lacks, or for `plimsoll resync`, but never while the engine leads. After an error, it may be repeated

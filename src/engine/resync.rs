@@ -1,8 +1,6 @@
 //! The engine's part when an operator replaces its tables: it halts, and then loads the node's newest checkpoint.
 
-use std::path::Path;
-
-use super::applier::{Applier, TakeoverState, replayable};
+use super::applier::{Applier, StoredTables, TakeoverState, replayable};
 use super::ledger::{ApplierTask, Ledger};
 use super::locks::lock;
 use super::port::StreamPort;
@@ -77,7 +75,7 @@ impl TableResync {
     pub(crate) fn load(
         &mut self,
         order: ResyncOrder,
-        directory: Option<&Path>,
+        tables: Option<StoredTables<'_>>,
         epochs: &EpochState,
         applier: &mut Applier<impl Engine>,
         state: &TakeoverState<impl StreamPort>,
@@ -87,7 +85,7 @@ impl TableResync {
             return Ok(false);
         }
         applier.give_up_bookmark();
-        applier.load(directory, epochs, state)?;
+        applier.load(tables, epochs, state)?;
         self.halted_at = Some(replayable(epochs));
         let mut ledger = lock(&state.ledger);
         ledger.audit.standing = TableStanding::Sound;

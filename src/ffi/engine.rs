@@ -114,10 +114,11 @@ pub struct EngineCallbacks {
     /// `replica` are taken. The library makes the files durable. An empty text means "not now", and is no failure.
     /// May be null only with `prepare_save`, or with the option `no_checkpoints`.
     pub save: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
-    /// Replaces the tables by the files in the directory, or by empty tables if it is null. Read or copy the files, and
-    /// do not change them. The first callback after `last_bookmark`; runs again if the log has dropped records that the
-    /// engine lacks. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables. May be
-    /// null only with the option `no_checkpoints`.
+    /// Replaces the tables by the files in the directory, or by empty tables if it is null. The directory is a private
+    /// copy, which is deleted after the call; only the files that `save` has linked must not be changed. The first
+    /// callback after `last_bookmark`; runs again if the log has dropped records that the engine lacks. An engine with
+    /// durable tables deletes its bookmark, and any bookmark in the loaded tables. May be null only with the option
+    /// `no_checkpoints`.
     pub load: Option<unsafe extern "C" fn(context: *mut c_void, directory: *const c_char) -> *const c_char>,
     /// The engine leads: the tables hold all earlier epochs, and submits with this epoch are accepted.
     pub start_leading: Option<unsafe extern "C" fn(context: *mut c_void, epoch: u32) -> *const c_char>,
@@ -161,6 +162,18 @@ pub struct EngineExtras {
     /// from. No record is applied during the call. A failure only skips one comparison, and an empty text does so
     /// silently.
     pub digest_tables: Option<unsafe extern "C" fn(context: *mut c_void, digest: *mut TableDigest) -> *const c_char>,
+    /// Replaces `prepare_save`, and gets the directory that `write_view` will get. An engine links its unchanging files
+    /// here, before it can delete them. A linked file is read and sent only once, however many checkpoints have it.
+    pub prepare_save_in: Option<
+        unsafe extern "C" fn(context: *mut c_void, directory: *const c_char, view: *mut *mut c_void) -> *const c_char,
+    >,
+}
+
+impl EngineExtras {
+    /// Returns whether the engine may pin views.
+    pub(super) fn prepares_saves(&self) -> bool {
+        self.prepare_save.is_some() || self.prepare_save_in.is_some()
+    }
 }
 
 thread_local! {
@@ -305,9 +318,16 @@ impl engine::Engine for ForeignEngine {
         self.call_with_directory("save", self.callbacks.save, directory)
     }
 
-    fn prepare_save(&mut self) -> io::Result<Option<engine::PinnedView>> {
+    fn prepare_save_in(&mut self, directory: &Path) -> io::Result<Option<engine::PinnedView>> {
         let mut view = core::ptr::null_mut();
-        self.call(self.extras.prepare_save, &raw mut view)?;
+        if let Some(prepare) = self.extras.prepare_save_in {
+            let directory = CString::new(directory.as_os_str().as_bytes())?;
+            SERVED.set(self.takeover);
+            // SAFETY: the engine registered this callback with this context, and the arguments outlive the call.
+            unsafe { result_of(prepare(self.callbacks.context, directory.as_ptr(), &raw mut view))? };
+        } else {
+            self.call(self.extras.prepare_save, &raw mut view)?;
+        }
         if view.is_null() {
             return Ok(None);
         }

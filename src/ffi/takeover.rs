@@ -175,11 +175,24 @@ impl TakeoverHandle {
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<T: Copy>(structure: *const T, name: &str) -> Result<T, CallError> {
+unsafe fn sized<T: Copy + Default>(structure: *const T, name: &str) -> Result<T, CallError> {
+    // SAFETY: the caller keeps this function's contract.
+    unsafe { sized_since(structure, name, size_of::<T>()) }
+}
+
+/// Like [`sized`], for a structure that had `earlier_bytes` in the last release. Its later fields get their defaults.
+///
+/// # Safety
+/// As for [`sized`]. `earlier_bytes` is the offset of a field, or the size of the structure.
+unsafe fn sized_since<T: Copy + Default>(
+    structure: *const T,
+    name: &str,
+    earlier_bytes: usize,
+) -> Result<T, CallError> {
     check_pointer(structure)?;
     // SAFETY: neither null nor misaligned, and every such structure begins with its size.
     let size_bytes = unsafe { structure.cast::<usize>().read() };
-    if size_bytes != size_of::<T>() {
+    if size_bytes != size_of::<T>() && size_bytes != earlier_bytes {
         let what = format!(
             "size_bytes of {name} is {size_bytes}, not {}; set it to the structure's size, and compile the program \
              with the headers of this library",
@@ -187,8 +200,10 @@ unsafe fn sized<T: Copy>(structure: *const T, name: &str) -> Result<T, CallError
         );
         return Err(CallError::with_message(Status::Size, &what));
     }
-    // SAFETY: the caller guarantees as many bytes.
-    Ok(unsafe { structure.read() })
+    let mut copy = T::default();
+    // SAFETY: the caller guarantees as many bytes, and they end between two fields.
+    unsafe { structure.cast::<u8>().copy_to_nonoverlapping((&raw mut copy).cast(), size_bytes) };
+    Ok(copy)
 }
 
 /// Creates the takeover of an engine at a node of this process. `options` may be null. On PLIMSOLL_OK, `*takeover` is a
@@ -283,23 +298,25 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
             EngineExtras::default()
         } else {
             // SAFETY: as above.
-            unsafe { sized(extras, "plimsoll_engine_extras")? }
+            unsafe {
+                sized_since(extras, "plimsoll_engine_extras", core::mem::offset_of!(EngineExtras, prepare_save_in))?
+            }
         };
         if callbacks.apply.is_none() && extras.apply_batch.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
         }
-        let saves = callbacks.save.is_some() || extras.prepare_save.is_some();
+        let saves = callbacks.save.is_some() || extras.prepares_saves();
         if handle.has_checkpoints && (!saves || callbacks.load.is_none()) {
             return Err(CallError::with_static(Status::NullArgument, NO_SAVE));
         }
-        if extras.prepare_save.is_some() && extras.write_view.is_none() {
+        if extras.prepares_saves() && extras.write_view.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_WRITE));
         }
         if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
             return Err(CallError::with_static(Status::NullArgument, NO_STORE));
         }
         // The C++ class sets both callbacks, whichever functions an engine overrides.
-        let may_lack_save = callbacks.save.is_some() && extras.prepare_save.is_some();
+        let may_lack_save = callbacks.save.is_some() && extras.prepares_saves();
         let engine = ForeignEngine::new(callbacks, extras, handle.address(), handle.batch_records);
         Ok(handle.takeover.start_engine(engine, may_lack_save)?)
     })

@@ -1,5 +1,5 @@
-//! Transfer of a checkpoint between two nodes, over a connection of its own. The receiver requests one piece of a file
-//! after another. All pieces of a connection belong to the same checkpoint, the sender's newest one.
+//! Transfer of a checkpoint between two nodes, over a connection of its own. The receiver requests pieces of files,
+//! and the replies come in the same order. All pieces of a connection belong to the same checkpoint, the sender's newest one.
 //!
 //! ```text
 //! request   0 offset      u64  in the file
@@ -8,7 +8,7 @@
 //!
 //! reply     0 file_bytes  u64  length of the whole file; 0 for the manifest if the sender has no checkpoint
 //!           8 reserved         0
-//!          64 the piece: at most 1 MiB, and empty only at the end of the file
+//!          64 the piece: 1 MiB, or the rest of the file
 //! ```
 //! Checksums of the files are in the manifest.
 //!

@@ -4,12 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use super::SharedTakeover;
-use super::loader::guard_files;
+use super::loader::lend_verified;
 use super::options::DEFERRED_BYTES_MAX;
 use super::retries::RetryLog;
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::{Checkpoint, LentCheckpoint};
 use crate::client::ring::Replica;
-use crate::engine::applier::Applier;
+use crate::engine::applier::{Applier, StoredTables};
 use crate::engine::ledger::Ledger;
 use crate::engine::locks::lock;
 use crate::engine::resync::{ResyncTask, TableResync};
@@ -70,11 +70,9 @@ impl DivergenceHandler {
         replica: &mut Replica,
     ) -> Result<(), TakeoverError> {
         match open_newest(shared, replica) {
-            Ok((checkpoint, replay)) => {
-                let has_loaded = guard_files(shared, replica, &checkpoint, || {
-                    self.resync.load(order, Some(checkpoint.path()), replay.epochs(), applier, &shared.state)
-                })?;
-                if has_loaded {
+            Ok((checkpoint, lent, replay)) => {
+                let tables = StoredTables { directory: lent.path(), digest: checkpoint.manifest().digest };
+                if self.resync.load(order, Some(tables), replay.epochs(), applier, &shared.state)? {
                     replica.continue_after(&checkpoint, replay);
                     log_info(format_args!("the engine has replaced its tables by {}", checkpoint.path().display()));
                 }
@@ -107,10 +105,10 @@ impl DivergenceHandler {
     }
 }
 
-fn open_newest(shared: &SharedTakeover, replica: &Replica) -> io::Result<(Checkpoint, ReplayQueue)> {
-    let newest = replica.checkpoints()?.newest()?;
-    let checkpoint = newest.ok_or_else(|| io::Error::other("the fetched checkpoint has vanished"))?;
-    checkpoint.verify_while(&mut |_| !shared.is_overdue())?;
+fn open_newest(shared: &SharedTakeover, replica: &Replica) -> io::Result<(Checkpoint, LentCheckpoint, ReplayQueue)> {
+    let store = replica.checkpoints()?;
+    let checkpoint = store.newest()?.ok_or_else(|| io::Error::other("the fetched checkpoint has vanished"))?;
+    let lent = lend_verified(shared, &store, &checkpoint)?;
     let replay = checkpoint.read_replica(DEFERRED_BYTES_MAX)?;
-    Ok((checkpoint, replay))
+    Ok((checkpoint, lent, replay))
 }

@@ -4,10 +4,9 @@ use std::io;
 
 use super::SharedTakeover;
 use super::options::DEFERRED_BYTES_MAX;
-use crate::checkpoint::{Checkpoint, CheckpointStore, Manifest};
+use crate::checkpoint::{Checkpoint, CheckpointStore, LentCheckpoint, Manifest};
 use crate::client::ring::Replica;
-use crate::engine::applier::Applier;
-use crate::engine::locks::lock;
+use crate::engine::applier::{Applier, StoredTables};
 use crate::engine::origins::OriginChoice;
 use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::{Level, log};
@@ -33,23 +32,15 @@ pub(super) struct Loader {
     pub(super) unreadable: Option<io::Error>,
 }
 
-/// Runs the engine's `load`. If that damages the checkpoint, tells the node, and lets the engine save another.
-pub(super) fn guard_files<T>(
+/// Verifies a checkpoint, and returns the private copy that the engine loads.
+pub(super) fn lend_verified(
     shared: &SharedTakeover,
-    replica: &Replica,
+    store: &CheckpointStore,
     checkpoint: &Checkpoint,
-    load: impl FnOnce() -> T,
-) -> T {
-    let (loaded, damage) = checkpoint.lend(load);
-    if let Some(mut damage) = damage {
-        if let Ok(store) = replica.checkpoints() {
-            damage = store.report_damage(damage);
-        }
-        let advice = "`load` must only read or copy the files. Stop no engine before `plimsoll checkpoint` succeeds";
-        log(Level::Error, format_args!("a checkpoint has changed during the engine's `load`: {damage}; {advice}"));
-        lock(&shared.state.ledger).wants_checkpoint = true;
-    }
-    loaded
+) -> io::Result<LentCheckpoint> {
+    let mut pace = |_| !shared.is_overdue();
+    checkpoint.verify_while(&mut pace)?;
+    store.lend(checkpoint, &mut pace)
 }
 
 impl Loader {
@@ -86,24 +77,28 @@ impl Loader {
             };
             let checked = checkpoint.check_cluster(shared.options.cluster);
             checked.map_err(|error| TakeoverErrorKind::Invalid.error(error.to_string()))?;
-            let is_usable = applier.keeps_tables(replay.epochs())
-                || self.refused.iter().all(|(refused, _)| refused != checkpoint.manifest())
-                    && self.check(store.as_ref(), checkpoint.verify_while(&mut |_| !shared.is_overdue())).is_some();
+            let keeps_tables = applier.keeps_tables(replay.epochs());
+            let is_refused = self.refused.iter().any(|(refused, _)| refused == checkpoint.manifest());
+            let lender = store.as_ref().filter(|_| !keeps_tables && !is_refused);
+            let lent = lender.and_then(|store| self.check(Some(store), lend_verified(shared, store, &checkpoint)));
             if shared.is_overdue() {
                 break;
             }
-            if !is_usable {
+            if !keeps_tables && lent.is_none() {
                 continue;
             }
             applier.leave_tables(&shared.state)?;
-            let loaded = guard_files(shared, replica, &checkpoint, || {
-                applier.load(Some(checkpoint.path()), replay.epochs(), &shared.state)
-            });
+            let digest = checkpoint.manifest().digest;
+            let tables = lent.as_ref().map(|lent| StoredTables { directory: lent.path(), digest });
+            let loaded = applier.load(tables, replay.epochs(), &shared.state);
             if let Err(error) = loaded {
                 let path = checkpoint.path().display();
                 log(Level::Warning, format_args!("the takeover looks for an earlier start than {path}: {error}"));
                 self.refused.push((checkpoint.manifest().clone(), error));
                 continue;
+            }
+            if !keeps_tables {
+                log(Level::Info, format_args!("the engine has loaded {}", checkpoint.path().display()));
             }
             self.choice.on_chosen(&checkpoint.manifest().covered, &newest, !self.refused.is_empty());
             replica.continue_after(&checkpoint, replay);

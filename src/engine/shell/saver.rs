@@ -23,7 +23,7 @@ use crate::engine::options::TICK;
 use crate::engine::saves::SaveEnd;
 use crate::engine::{Engine, PinnedView};
 use crate::logging::{Level, log, log_info};
-use crate::types::Time;
+use crate::types::{ClusterLevel, Time};
 use crate::wire::client::SaveProblem;
 
 /// The length of the file that shows whether a filesystem has room.
@@ -105,6 +105,22 @@ fn warn_of_no_file() {
         .call_once(|| log(Level::Warning, format_args!("the engine has written no file into a checkpoint; {advice}")));
 }
 
+/// Begins a checkpoint, and asks the engine for a view. Leaves the checkpoint or its error in `prepared`, unless the
+/// engine has no views.
+#[cold]
+fn prepare_view(
+    engine: &mut impl Engine,
+    replica: &Replica,
+    prepared: &mut Option<io::Result<CheckpointWriter>>,
+) -> io::Result<Option<PinnedView>> {
+    let writer = prepared.insert(replica.checkpoint()).as_ref().map_err(io::Error::kind)?;
+    let view = engine.prepare_save_in(writer.path());
+    if let Some(Ok(unused)) = prepared.take_if(|_| matches!(view, Ok(None))) {
+        unused.discard();
+    }
+    view
+}
+
 fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
     if !writer.has_engine_file() && writer.check_strays().is_ok() {
         warn_of_no_file();
@@ -164,22 +180,25 @@ impl Saver<'_> {
     }
 
     /// Takes the result of the last checkpoint, and begins the next checkpoint if it is due.
-    pub(super) fn step(&mut self, applier: &mut Applier<impl Engine>, replica: &Replica) {
+    pub(super) fn step<E: Engine>(&mut self, applier: &mut Applier<E>, replica: &Replica) {
         let shared = self.shared;
         self.collect(applier);
         if !shared.options.checkpoints || self.running.is_some() || replica.has_ended() {
             return;
         }
-        let Some(due) = applier.due_save(shared.now(), &shared.state) else { return };
+        let mut prepared = None;
+        let prepare = |engine: &mut E| prepare_view(engine, replica, &mut prepared);
+        let Some(due) = applier.due_save(shared.now(), &shared.state, prepare) else { return };
         shared.leadership_waker.wake();
         // An engine whose `save` is a stub runs on a log that drops its oldest records.
-        let begun = catch_unwind(AssertUnwindSafe(|| self.begin(due, applier, replica))).unwrap_or_else(|panic| {
-            if !applier.saves.is_invited {
-                std::panic::resume_unwind(panic);
-            }
-            applier.saves.declines = true;
-            Err(SaveAttempt(SaveEnd::Failed(SaveProblem::Engine), "the engine's `save` has panicked".to_owned()))
-        });
+        let begun =
+            catch_unwind(AssertUnwindSafe(|| self.begin(due, prepared, applier, replica))).unwrap_or_else(|panic| {
+                if !applier.saves.is_invited {
+                    std::panic::resume_unwind(panic);
+                }
+                applier.saves.declines = true;
+                Err(SaveAttempt(SaveEnd::Failed(SaveProblem::Engine), "the engine's `save` has panicked".to_owned()))
+            });
         shared.state.begin(ApplierTask::Applying);
         match begun {
             Ok(running) => self.running = Some(running),
@@ -214,12 +233,14 @@ impl Saver<'_> {
     }
 
     fn save_and_discard(&self, engine: &mut impl Engine, replica: &Replica) -> io::Result<()> {
-        if engine.prepare_save()?.is_some() {
-            return Ok(());
-        }
-        lock(&self.shared.state.ledger).has_blocking_save = true;
         let writer = replica.checkpoint()?;
-        let saved = engine.save(writer.path()).and_then(|()| writer.check_strays());
+        let saved = engine.prepare_save_in(writer.path()).and_then(|view| {
+            if view.is_some() {
+                return Ok(());
+            }
+            lock(&self.shared.state.ledger).has_blocking_save = true;
+            engine.save(writer.path()).and_then(|()| writer.check_strays())
+        });
         writer.discard();
         saved
     }
@@ -228,19 +249,26 @@ impl Saver<'_> {
     fn begin(
         &self,
         due: DueSave,
+        prepared: Option<io::Result<CheckpointWriter>>,
         applier: &mut Applier<impl Engine>,
         replica: &Replica,
     ) -> Result<SavingThread, SaveAttempt> {
         // Without its node, the takeover knows no directory.
         let store = replica.checkpoints().map_err(|_| SaveAttempt(SaveEnd::Postponed, String::new()))?;
         let store = store.directory();
+        let writer = prepared.unwrap_or_else(|| replica.checkpoint());
+        let mut writer = writer.map_err(|error| SaveAttempt::of_library(&error, store))?;
         let view = match due {
             DueSave::Pinned(view) => {
                 Some(view.map_err(|error| SaveAttempt::of_engine("`prepare_save`", &error, store))?)
             }
             DueSave::Blocking => None,
         };
-        let writer = replica.checkpoint().map_err(|error| SaveAttempt::of_library(&error, store))?;
+        let state = &self.shared.state;
+        let level = lock(&state.ledger).level;
+        if level == ClusterLevel::Own {
+            writer.use_version_2(applier.present_digest(state));
+        }
         if view.is_none()
             && let Err(error) = applier.engine.save(writer.path())
         {

@@ -320,6 +320,7 @@ impl Shard {
             serving: serving.into_iter().collect(),
             address: address.unwrap_or_default(),
             record_bytes_max: cx.log.space().record_bytes_max(self.id).into(),
+            level: cx.level.cluster as u64,
         }
     }
 }

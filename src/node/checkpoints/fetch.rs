@@ -1,18 +1,15 @@
-//! Fetches a checkpoint from a peer. An interrupted transfer continues where it ended only from the same checkpoint of
-//! the same peer. Equal manifests do not prove equal files: if each page of a file ends in its own CRC32C, the CRC32C
-//! of the file depends only on its length.
+//! Fetches a checkpoint from a peer. [`Transfer`] says which files are missing, and keeps those of an interrupted
+//! transfer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
-use crate::checkpoint::{
-    Adoption, AtPath as _, Checkpoint, CheckpointStore, MANIFEST, Manifest, create_private, is_own, write_manifest,
-};
+use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, FileChecksum, Manifest, Transfer, TransferEnd};
 use crate::identity::Identity;
 use crate::limits::SHARDS_MAX;
 use crate::node::roster::Roster;
@@ -21,10 +18,18 @@ use crate::node::tls::dial;
 use crate::security::FrameSocket;
 use crate::types::NodeId;
 use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
-use crate::wire::checkpoint::{PieceRequest, TAG_OFFSET, decode_reply};
+use crate::wire::checkpoint::{PIECE_BYTES_MAX, PieceRequest, TAG_OFFSET, decode_reply};
 
 /// Maximum length of a manifest: a line of up to 28 bytes for each shard, and the list of files.
 const MANIFEST_BYTES_MAX: u64 = 32 * SHARDS_MAX as u64 + (16 << 20);
+
+/// The length of each piece of a file but the last.
+const PIECE_BYTES: u64 = PIECE_BYTES_MAX as u64;
+
+const REQUESTS_IN_FLIGHT: u64 = 8;
+
+/// The length of a file that a power cut may undo.
+const FLUSH_BYTES: u64 = 64 << 20;
 
 /// Waits for this time. Returns false if the transfer is to stop.
 type PauseFn<'a> = &'a mut dyn FnMut(Duration) -> bool;
@@ -36,7 +41,14 @@ pub(super) struct Fetcher {
     security: Option<SharedSecurity>,
     /// The tag and manifest of each peer's last checkpoint that arrived damaged, and the error. It is fetched once.
     damaged: BTreeMap<NodeId, (String, Manifest, String)>,
+    /// The content of which this node's own checkpoints have a damaged copy.
+    distrusted: HashSet<FileChecksum>,
 }
+
+/// A transfer has relied on a damaged file of this node, and will not do so again.
+#[derive(Debug, thiserror::Error)]
+#[error("a file that was on this disk already is damaged: {0}")]
+struct StaleFile(String);
 
 /// The result of asking one peer.
 enum Attempt {
@@ -69,7 +81,7 @@ impl Fetcher {
         store: CheckpointStore,
         security: Option<SharedSecurity>,
     ) -> Fetcher {
-        Fetcher { identity, peers, store, security, damaged: BTreeMap::new() }
+        Fetcher { identity, peers, store, security, damaged: BTreeMap::new(), distrusted: HashSet::new() }
     }
 
     /// Takes the peers' present addresses. Known peers keep their order.
@@ -100,7 +112,7 @@ impl Fetcher {
                 Ok(Attempt::Partial) => attempts.push_back((at, true)),
                 Ok(Attempt::Stopped) => return Err(FetchError::Stopped),
                 Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
-                    let _ = fs::remove_dir_all(self.store.fetched_path());
+                    self.store.abandon_transfer();
                     return Err(FetchError::NoSpace(error));
                 }
                 Ok(Attempt::Useless(error)) | Err(error) => problems.push(format!("node {peer}: {error}")),
@@ -144,6 +156,22 @@ impl Fetcher {
         accepts_partial: bool,
         pause: PauseFn<'_>,
     ) -> io::Result<Attempt> {
+        match self.try_peer(peer, address, need, accepts_partial, pause) {
+            Err(error) if error.get_ref().is_some_and(|cause| cause.is::<StaleFile>()) => {
+                self.try_peer(peer, address, need, accepts_partial, pause)
+            }
+            attempt => attempt,
+        }
+    }
+
+    fn try_peer(
+        &mut self,
+        peer: NodeId,
+        address: &Address,
+        need: &CheckpointNeed,
+        accepts_partial: bool,
+        pause: PauseFn<'_>,
+    ) -> io::Result<Attempt> {
         let identity = &self.identity;
         let mut source = Source { socket: self.connect(peer, address)?, frame: Vec::new() };
         let text = source.manifest()?;
@@ -162,22 +190,17 @@ impl Fetcher {
         {
             return Err(invalid(error));
         }
-        let directory = self.store.fetched_path();
-        let label = directory.join(format!("from-node-{peer}-{tag}"));
-        let is_resumed = prepare(&directory, &label, &text)?;
-        for (number, file) in (1..).zip(&manifest.files) {
-            let path = directory.join(&file.name);
-            if !source.fetch_file(number, file.len_bytes, &path, pause)? {
+        let transfer = Transfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
+        for (at, len_bytes, path) in transfer.missing() {
+            if !source.fetch_file(at as u32 + 1, len_bytes, &path, pause)? {
                 return Ok(Attempt::Stopped);
             }
         }
-        fs::remove_dir(&label).at("delete", &label)?;
-        File::open(&directory).and_then(|names| names.sync_all()).at("flush", &directory)?;
-        match self.store.adopt(&directory)? {
-            Adoption::Newest(checkpoint) => Ok(Attempt::Fetched(checkpoint)),
-            // A power cut may have torn the earlier part.
-            Adoption::Damaged(what) if is_resumed => Err(invalid(format_args!("a resumed transfer failed: {what}"))),
-            Adoption::Damaged(what) => {
+        drop(source);
+        match transfer.finish(&mut self.distrusted)? {
+            TransferEnd::Adopted(checkpoint) => Ok(Attempt::Fetched(checkpoint)),
+            TransferEnd::Stale(what) => Err(io::Error::other(StaleFile(what))),
+            TransferEnd::Damaged(what) => {
                 let error = format!("its newest checkpoint is damaged: {what}; delete that checkpoint there");
                 self.damaged.insert(peer, (tag, manifest, error.clone()));
                 Err(invalid(error))
@@ -205,23 +228,6 @@ fn check(manifest: &Manifest, identity: &Identity, need: &CheckpointNeed) -> io:
     }
 }
 
-/// Creates the directory of a transfer, unless it holds a part of the same checkpoint. Returns whether it does.
-/// `label` is an empty subdirectory whose name identifies the source.
-fn prepare(directory: &Path, label: &Path, manifest: &str) -> io::Result<bool> {
-    let path = directory.join(MANIFEST);
-    // A directory of another user could have links that lead the writes elsewhere.
-    let is_own = directory.symlink_metadata().is_ok_and(|found| found.is_dir() && is_own(&found));
-    if is_own && label.is_dir() && fs::read_to_string(&path).is_ok_and(|present| present == manifest) {
-        return Ok(true);
-    }
-    match fs::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).at("delete", directory),
-        _ => create_private(directory).at("create", directory)?,
-    }
-    fs::create_dir(label).at("create", label)?;
-    write_manifest(directory, manifest).map(|()| false)
-}
-
 pub(super) fn invalid(what: impl fmt::Display) -> io::Error {
     io::Error::other(what.to_string())
 }
@@ -236,6 +242,10 @@ impl Source {
     /// Returns the length of a file and a piece of it.
     fn request(&mut self, file: u32, offset: u64) -> io::Result<(u64, &[u8])> {
         self.socket.send(&PieceRequest { file, offset }.encode(), &[])?;
+        self.receive()
+    }
+
+    fn receive(&mut self) -> io::Result<(u64, &[u8])> {
         self.socket.receive(&mut self.frame)?;
         decode_reply(&self.frame).map_err(invalid)
     }
@@ -268,15 +278,23 @@ impl Source {
     fn fetch_file(&mut self, number: u32, len_bytes: u64, path: &Path, pause: PauseFn<'_>) -> io::Result<bool> {
         let mut file = OpenOptions::new().create(true).append(true).open(path).at("create", path)?;
         let mut present = file.metadata().at("read", path)?.len();
+        let (mut asked, mut flushed) = (present, present);
         while present < len_bytes {
             let begun = Instant::now();
-            let (_, piece) = self.request(number, present)?;
-            if piece.is_empty() || present + piece.len() as u64 > len_bytes {
+            while asked < len_bytes.min(present + REQUESTS_IN_FLIGHT * PIECE_BYTES) {
+                self.socket.send(&PieceRequest { file: number, offset: asked }.encode(), &[])?;
+                asked += PIECE_BYTES;
+            }
+            let (_, piece) = self.receive()?;
+            if piece.len() as u64 != PIECE_BYTES.min(len_bytes - present) {
                 return Err(io::Error::other("it sends a file of another length than its manifest says"));
             }
             file.write_all(piece).at("write", path)?;
             present += piece.len() as u64;
-            file.sync_data().at("flush", path)?;
+            if present - flushed >= FLUSH_BYTES {
+                file.sync_data().at("flush", path)?;
+                flushed = present;
+            }
             if !pause(begun.elapsed()) {
                 return Ok(false);
             }

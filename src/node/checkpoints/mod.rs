@@ -28,13 +28,12 @@ use std::time::{Duration, Instant};
 
 use self::fetch::{FetchError, Fetcher};
 use self::problems::ProblemLog;
-use self::scrub::DamageReport;
 use super::roster::Roster;
 use super::store::founding::{SharedFounding, set_aside_foreign};
 use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
-use crate::checkpoint::{Checkpoint, CheckpointStore, MANIFEST};
+use crate::checkpoint::{Checkpoint, CheckpointStore, DamageReport, MANIFEST};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;

@@ -1,13 +1,14 @@
 //! Looks for decay in the node's newest checkpoint, which may be the only copy here of the entries that it covers. It
-//! reads the checkpoint after the start and once a day, at the rate of the log's scrubber. It reads it at once and at
-//! full speed when an engine has found damage, or when the length or the time of a file changes.
+//! reads the files after the start and then once a day, at the rate of the log's scrubber, or fast enough for one
+//! search a week. It reads them at once and at full speed when an engine has found damage, when the length or the time
+//! of a file changes, or when a damaged checkpoint gets a successor, which may share the damaged file.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use crate::checkpoint::{ChangeWatch, Checkpoint, CheckpointStore, is_deleted};
+use crate::checkpoint::{ChangeWatch, CheckpointStore, DamageReport, DecaySearch};
 use crate::logging::{Level, log};
 use crate::node::store::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
 
@@ -20,22 +21,24 @@ const PAUSE_PER_LOOK: u32 = 50;
 /// The longest pause between two looks at the files.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// A damaged checkpoint, and the description of its damage.
-pub(super) type DamageReport = (PathBuf, io::Error);
+/// The longest time for which a search pauses between its reads.
+const SEARCH_TIME_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The reasons to read the newest checkpoint at once.
 struct DamageSigns {
     watch: ChangeWatch,
     next_look: Instant,
+    /// The last damaged checkpoint, while it is the newest.
+    damaged: Option<PathBuf>,
 }
 
 impl DamageSigns {
-    /// Returns whether an engine has reported damage, or a file has changed.
+    /// Returns whether an engine has reported damage, a file has changed, or a damaged checkpoint was replaced.
     fn take(&mut self, store: &CheckpointStore) -> bool {
         let begun = Instant::now();
-        let mut has_changed = false;
+        let mut has_changed = self.damaged.take_if(|damaged| store.newest_path().as_ref() != Some(damaged)).is_some();
         if begun >= self.next_look {
-            has_changed = self.watch.has_changed(store);
+            has_changed |= self.watch.has_changed(store);
             self.next_look = begun + (begun.elapsed() * PAUSE_PER_LOOK).clamp(REPORT_INTERVAL, LOOK_INTERVAL_MAX);
         }
         store.take_damage_report() || has_changed
@@ -44,26 +47,28 @@ impl DamageSigns {
 
 /// Sends damage to `found` until `stopped` is closed.
 pub(super) fn run(store: &CheckpointStore, found: &Sender<DamageReport>, stopped: &Receiver<()>) {
-    let mut signs = DamageSigns { watch: ChangeWatch::default(), next_look: Instant::now() };
+    let mut signs = DamageSigns { watch: ChangeWatch::default(), next_look: Instant::now(), damaged: None };
+    let mut rest = DecaySearch::interrupted(store);
     let mut is_urgent = false;
     loop {
         let is_slow = !std::mem::take(&mut is_urgent);
-        if let Some(path) = newest(store) {
-            // A newer checkpoint ends the search, so that the node can delete this checkpoint. A sign of damage ends a
-            // slow search, which may have passed that file.
-            let mut pace = |len_bytes: usize| {
-                is_urgent = is_slow && signs.take(store);
-                let time = Duration::from_secs_f64(if is_slow { len_bytes as f64 / BYTES_PER_SECOND } else { 0.0 });
-                !is_urgent && pause(stopped, time) && newest(store).as_ref() == Some(&path)
-            };
-            match Checkpoint::open_verified(&path, &mut pace) {
-                Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::Interrupted || is_deleted(&path) => {}
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => drop(found.send((path, error))),
-                Err(error) => log(Level::Warning, format_args!("checkpoints: cannot look for decay: {error}")),
+        // A sign of damage ends a slow search, which may have passed that file.
+        let mut pace = |len_bytes: usize, total_bytes: u64| {
+            is_urgent = is_slow && signs.take(store);
+            !is_urgent && pause(stopped, if is_slow { reading_time(len_bytes, total_bytes) } else { Duration::ZERO })
+        };
+        // A whole search follows the rest of an interrupted one at once.
+        let interval = if rest.is_some() { REPORT_INTERVAL } else { SEARCH_INTERVAL };
+        match rest.take().unwrap_or_else(|| DecaySearch::new(store)).run(&mut pace) {
+            Ok(None) => {}
+            Ok(Some(report)) => {
+                signs.damaged = Some(report.0.clone());
+                drop(found.send(report));
             }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => log(Level::Warning, format_args!("checkpoints: cannot look for decay: {error}")),
         }
-        let due = Instant::now() + SEARCH_INTERVAL;
+        let due = Instant::now() + interval;
         while !is_urgent && Instant::now() < due {
             if !pause(stopped, REPORT_INTERVAL) {
                 return;
@@ -73,8 +78,10 @@ pub(super) fn run(store: &CheckpointStore, found: &Sender<DamageReport>, stopped
     }
 }
 
-fn newest(store: &CheckpointStore) -> Option<PathBuf> {
-    store.finished().ok()?.pop()
+/// Returns the pause after a read of a slow search through a checkpoint of `total_bytes`.
+fn reading_time(len_bytes: usize, total_bytes: u64) -> Duration {
+    let bytes_per_second = BYTES_PER_SECOND.max(total_bytes as f64 / SEARCH_TIME_MAX.as_secs_f64());
+    Duration::from_secs_f64(len_bytes as f64 / bytes_per_second)
 }
 
 /// Returns false if the node stops.

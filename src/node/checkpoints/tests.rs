@@ -51,6 +51,16 @@ impl Disk {
         Disk(CheckpointStore::new(directory.path().to_owned()), directory)
     }
 
+    /// Saves a checkpoint of version 2. Each file has two pieces, which are filled with a byte.
+    fn save_files(&self, covered: u64, files: &[(&str, u8)]) -> Checkpoint {
+        let mut writer = self.0.begin(CLUSTER, vec![Index(covered)]).unwrap();
+        writer.use_version_2(None);
+        for (name, byte) in files {
+            fs::write(writer.path().join(name), vec![*byte; 2 * PIECE_BYTES_MAX]).unwrap();
+        }
+        writer.save().unwrap()
+    }
+
     /// Starts the fetcher of node 1 on this disk.
     fn fetcher(&self, peers: &[&Peer]) -> Fetcher {
         let peers = peers.iter().map(|peer| (peer.node, peer.address.into())).collect();
@@ -139,12 +149,10 @@ fn transfer_that_is_cut_at_every_tenth_piece_fetches_each_piece_once() {
         }
         true
     };
-    for expected in [10, 20] {
-        fetch(&mut fetcher, &mut pieces, cut).unwrap_err();
-        assert_eq!(pieces, expected);
-        assert!(disk.0.newest().unwrap().is_none(), "a part of a checkpoint does not count");
-    }
-    assert_whole(&fetch(&mut fetcher, &mut pieces, cut).unwrap().0);
+    // Pieces that were in flight may arrive after a cut.
+    fetch(&mut fetcher, &mut pieces, cut).unwrap_err();
+    assert!(disk.0.newest().unwrap().is_none(), "a part of a checkpoint does not count");
+    assert_whole(&(0..2).find_map(|_| fetch(&mut fetcher, &mut pieces, cut).ok()).unwrap().0);
     assert_eq!(pieces, PIECES);
 }
 
@@ -159,7 +167,7 @@ fn transfer_begins_anew_from_another_peer_when_its_source_ends() {
     };
     let (checkpoint, source) = fetch(&mut fetcher, &mut pieces, kill).unwrap();
     assert_whole(&checkpoint);
-    assert_eq!((source, pieces), (NodeId(3), 7 + PIECES));
+    assert!(source == NodeId(3) && pieces >= 7 + PIECES, "{pieces} pieces from node {source}");
 }
 
 #[test]
@@ -211,4 +219,31 @@ fn checkpoints_with_equal_manifests_are_not_mixed() {
         let (checkpoint, _) = fetch(&mut disk.fetcher(&[second]), &mut 0, |_| true).unwrap();
         assert!(fs::read(checkpoint.path().join("tables")).unwrap() == pages(2), "from node {}", second.node);
     }
+}
+
+#[test]
+fn transfer_fetches_only_content_that_the_node_lacks() {
+    for (is_decayed, expected) in [(false, 2), (true, 4)] {
+        let (peer, disk) = (Peer::start(2), Disk::new());
+        let own = disk.save_files(1, &[("old name", 1), ("unused", 2)]);
+        if is_decayed {
+            fs::write(own.path().join("old name"), "decayed").unwrap();
+        }
+        let offered = peer.disk.save_files(10, &[("kept", 1), ("new", 3), ("twin", 3)]);
+        let mut pieces = 0;
+        let (fetched, _) = fetch(&mut disk.fetcher(&[&peer]), &mut pieces, |_| true).unwrap();
+        fetched.verify().unwrap();
+        assert_eq!((fetched.manifest(), pieces), (offered.manifest(), expected));
+    }
+}
+
+#[test]
+fn interrupted_transfer_serves_a_later_checkpoint_of_another_peer() {
+    let (first, second, disk) = (Peer::start(2), Peer::start(3), Disk::new());
+    first.disk.save_files(10, &[("a", 1), ("b", 2), ("c", 3)]);
+    second.disk.save_files(11, &[("d", 4), ("e", 2), ("f", 1)]);
+    let mut pieces = 0;
+    fetch(&mut disk.fetcher(&[&first]), &mut pieces, |piece| piece < 3).unwrap_err();
+    fetch(&mut disk.fetcher(&[&second]), &mut pieces, |_| true).unwrap().0.verify().unwrap();
+    assert_eq!(pieces, 6);
 }

@@ -244,7 +244,7 @@ impl FullBackups {
     }
 
     fn newest_checkpoint(&self) -> Option<PathBuf> {
-        CheckpointStore::new(self.config.checkpoints()).finished().ok()?.pop()
+        CheckpointStore::new(self.config.checkpoints()).newest_path()
     }
 }
 

@@ -117,20 +117,21 @@ impl TimedFounding {
 pub(crate) fn write_new(config: &Config, is_restored: bool) -> io::Result<()> {
     let random = FoundingId::new(random_u64() | 1).expect("the number is odd").tagged(is_restored);
     let founding = if config.members.len() == 1 { random } else { random.provisional() };
-    let level = Some(ClusterLevel::Last as u64);
+    let checkpoints = CheckpointStore::new(config.checkpoints());
+    // No way leads back to a release that cannot read the restored checkpoint.
+    let level = checkpoints.newest().ok().flatten().map_or(ClusterLevel::Last, |newest| newest.manifest().level());
     let file = HistoryFile {
-        format: FORMAT,
+        format: if level == ClusterLevel::Own { RISEN_FORMAT } else { FORMAT },
         founding: hex(founding.get()),
         cluster_exists: true,
-        level,
+        level: Some(level as u64),
         ..HistoryFile::default()
     };
     let text = to_checked_toml(&file)?;
     // Such an engine may have the library of the last release.
-    holds::write_engine_hold(&config.data_dir, is_restored && config.engine.streams)?;
+    holds::write_engine_hold(&config.data_dir, is_restored && config.engine.streams && level == ClusterLevel::Last)?;
     durable_file::replace(&config.data_dir.join(RESTORED_FILE), text.as_bytes())?;
     durable_file::replace(&config.data_dir.join(FILE), text.as_bytes())?;
-    let checkpoints = CheckpointStore::new(config.checkpoints());
     checkpoints.remove_label()?;
     checkpoints.label(founding)
 }

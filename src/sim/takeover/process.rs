@@ -333,7 +333,9 @@ impl EngineProcess {
         self.applier.announce(&self.state)?;
         self.check_calls(world)?;
         let may_save = env.plan.needs_checkpoints() && self.saving.is_none() && !self.replica.is_compacted();
-        if may_save && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state) {
+        if may_save
+            && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state, crate::engine::Engine::prepare_save)
+        {
             let is_wrong = world.flaws.check_save(self.node)?;
             let timeouts = if env.calm { 1 } else { SAVE_TIMEOUTS_MAX };
             self.saving = Some(UnfinishedSave {

@@ -54,7 +54,7 @@ fn engine_without_digests_saves_without_waiting_for_a_comparison() {
     let Script { mut applier, state, now, .. } = script.unwrap();
     lock(&state.ledger).wants_checkpoint = true;
     lock(&state.ledger).audit.has_partner = true;
-    assert!((0..2).any(|_| applier.due_save(now, &state).is_some()));
+    assert!((0..2).any(|_| applier.due_save(now, &state, crate::engine::Engine::prepare_save).is_some()));
 }
 
 /// A request that the node has not answered.

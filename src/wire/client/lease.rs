@@ -56,6 +56,8 @@ pub(crate) struct LeaseAnswer {
     pub(crate) address: AdvertisedAddress,
     /// The length of the longest record for which checkpoints can make room in this lane. 0 from a node of 0.1.3.
     pub(crate) record_bytes_max: u64,
+    /// The cluster's level. 0 from a node of 0.1.3.
+    pub(crate) level: u64,
 }
 
 /// The terms on which an engine holds its lease.

@@ -44,6 +44,8 @@ pub(super) struct Observed {
     pub(super) is_trial_due: bool,
     pub(super) fails_saves: bool,
     pub(super) lacks_save: bool,
+    /// Whether `save` writes empty tables.
+    pub(super) omits_rows: bool,
     pub(super) panics_in_save: bool,
     /// Whether `save` writes a further file, and leaves `DIRECTORYtmp` behind.
     pub(super) leaves_scratch_file: bool,
@@ -79,6 +81,7 @@ fn write_digest(directory: &Path, digest: Digest, observed: &Observed) -> io::Re
         // The text must not decide which problem is reported.
         return Err(io::Error::other("No space left on device"));
     }
+    let digest = if observed.omits_rows { Digest::default() } else { digest };
     if observed.format > 0 {
         fs::write(directory.join("format"), [observed.format])?;
     }
@@ -133,10 +136,12 @@ impl Engine for Counter {
         write_digest(directory, observed.digest, &observed)
     }
 
-    fn prepare_save(&mut self) -> io::Result<Option<PinnedView>> {
+    fn prepare_save_in(&mut self, prepared: &Path) -> io::Result<Option<PinnedView>> {
+        let prepared = prepared.to_owned();
         let observed = Arc::clone(&self.0);
         let Observed { digest, pins_views, .. } = *self.0.lock().unwrap();
         let view = PinnedView::new(move |directory| {
+            assert_eq!(directory, prepared);
             pass(&observed, "write");
             if std::mem::take(&mut observed.lock().unwrap().lacks_space) {
                 return Err(io::ErrorKind::StorageFull.into());

@@ -24,6 +24,7 @@ mod cores;
 mod digests;
 mod documented;
 mod events;
+mod evidence;
 mod failures;
 mod figures;
 mod fixture;

@@ -52,7 +52,7 @@ fn run_command(cluster: &Cluster, arguments: &[&str]) -> (Option<i32>, String) {
 }
 
 #[track_caller]
-fn assert_command(cluster: &Cluster, arguments: &[&str], code: i32, text: &str) {
+pub(super) fn assert_command(cluster: &Cluster, arguments: &[&str], code: i32, text: &str) {
     let found = run_command(cluster, arguments);
     assert!(found.0 == Some(code) && found.1.contains(text), "{found:?}");
 }
@@ -181,20 +181,20 @@ fn panic_in_save_ends_the_takeover_and_the_request() {
 }
 
 #[test]
-fn scratch_file_gets_a_warning_at_the_start_and_fails_no_checkpoint() {
+fn stray_file_gets_a_warning_at_the_start_and_fails_the_checkpoint() {
     record_log();
     let cluster = with_streams("takeover-scratch-file", small(1, 1));
     let node = cluster.embed(NODE).unwrap();
     let tables = Observed { leaves_scratch_file: true, ..Observed::default() };
     let members = [Member::with_tables(node.takeover_options(), tables)];
-    wait_for("the warning", || has_logged(&["tmp lies outside of the checkpoint's directory, and is deleted"]));
+    wait_for("the warning", || has_logged(&["tmp lies outside of the checkpoint's directory; put a slash"]));
     commit(&members, 0, 5, 10);
-    assert_command(&cluster, &[], 0, "node 1 has saved");
-    assert_eq!(saved_records(&cluster, 1), Some(5));
+    assert_ne!(run_command(&cluster, &[]).0, Some(0));
+    assert_eq!(saved_records(&cluster, 1), None);
 }
 
 #[test]
-fn checkpoint_that_load_has_changed_is_replaced() {
+fn load_cannot_change_its_checkpoint() {
     let cluster = with_streams("takeover-taken-files", small(1, 1));
     let node = cluster.embed(NODE).unwrap();
     let start =
@@ -206,7 +206,8 @@ fn checkpoint_that_load_has_changed_is_replaced() {
     let second = start();
     assert_equal_tables(&second, 5);
     let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
-    wait_for("a whole checkpoint", || store.newest().unwrap().unwrap().verify().is_ok());
+    store.newest().unwrap().unwrap().verify().unwrap();
+    assert_eq!(second[0].observed().saves, 0);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use plimsoll::backup::{self, Backup};
-use plimsoll::checkpoint::{CheckpointFile, Manifest};
+use plimsoll::checkpoint::{CheckpointFile, FileChecksum, Manifest};
 use plimsoll::sim::fuzz::TargetParts;
 use plimsoll::types::{crc32c, crc32c_append};
 use plimsoll::{ClusterId, Config, Index};
@@ -42,9 +42,15 @@ client = "127.0.0.1:7200"
 "#;
 
 fn checkpoint_samples() -> Vec<Vec<u8>> {
-    let files = ["tables", "two words"].map(|name| CheckpointFile { name: name.into(), len_bytes: 4096, crc: 77 });
-    let manifest = Manifest { cluster: ClusterId(7), covered: vec![Index(4711), Index(0)], files: files.into() };
-    vec![manifest.encode().into()]
+    let file = |name: &str| CheckpointFile {
+        name: name.into(),
+        len_bytes: 4096,
+        checksum: FileChecksum::Crc32c(77),
+        is_linked: false,
+    };
+    let files = ["tables", "two words"].map(file).into();
+    let manifest = Manifest { cluster: ClusterId(7), covered: vec![Index(4711), Index(0)], digest: None, files };
+    vec![manifest.encode().into(), include_bytes!("../../formats/checkpoint-2/manifest").into()]
 }
 
 /// Overwrites the end of the text with a valid last line.
