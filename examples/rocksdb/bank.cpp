@@ -56,7 +56,9 @@ class SyncedDb {
     explicit SyncedDb(const std::string &path) {
         rocksdb::Options options;
         options.create_if_missing = true;
-        db_ = open_db(options, path);
+        rocksdb::DB *db = nullptr;
+        check(rocksdb::DB::Open(options, path, &db));
+        db_.reset(db);
     }
 
     static std::optional<uint32_t> begin(std::chrono::microseconds /*timeout*/) { return 0; }

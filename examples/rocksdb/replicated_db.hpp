@@ -1,15 +1,20 @@
-// RocksDB, replicated by Plimsoll. Write batches are the records, and a checkpoint is one table file with a snapshot's rows.
+// RocksDB, replicated by Plimsoll. Write batches are the records, and RocksDB's own checkpoints are the checkpoints.
 //
 // A batch reaches the database only when it is safe, on the leader as on the followers. So nothing is ever undone, and
-// RocksDB's own log is off: after a restart, the newest checkpoint and Plimsoll's log restore the database.
+// RocksDB's own log is off: each batch carries a bookmark, and after a restart Plimsoll's log supplies the later batches.
 #ifndef REPLICATED_DB_HPP
 #define REPLICATED_DB_HPP
 
 #include <plimsoll/takeover.hpp>
 #include <rocksdb/db.h>
-#include <rocksdb/sst_file_writer.h>
+#include <rocksdb/utilities/checkpoint.h>
 #include <rocksdb/write_batch.h>
 
+#include <fcntl.h>
+#include <unistd.h>
+
+#include <algorithm>
+#include <array>
 #include <filesystem>
 #include <fstream>
 #include <functional>
@@ -20,32 +25,34 @@
 #include <shared_mutex>
 #include <string>
 #include <utility>
+#include <vector>
 
 /// Throws unless a call of RocksDB has succeeded.
 inline void check(const rocksdb::Status &status) {
     if (!status.ok()) throw std::runtime_error("RocksDB: " + status.ToString());
 }
 
-inline std::unique_ptr<rocksdb::DB> open_db(const rocksdb::Options &options, const std::string &path) {
-    rocksdb::DB *db = nullptr;
-    check(rocksdb::DB::Open(options, path, &db));
-    return std::unique_ptr<rocksdb::DB>(db);
-}
-
-/// A database with one column family. Any number of threads may use it at once.
+/// A replicated database. Any number of threads may use it at once.
 class ReplicatedDb : private plimsoll::Engine {
   public:
     /// Sees the database after each batch.
     using Watcher = std::function<void(plimsoll_stamp, rocksdb::DB &)>;
 
-    /// `path` is the working copy of the database. Each start replaces it. `node` is a `plimsoll::Node` in this process, or
-    /// the configuration file of a node in another process. Throws if `path` holds a database that was never replicated.
+    /// `path` is the working copy of the database. `node` is a `plimsoll::Node` in this process, or the configuration file of
+    /// a node in another process. Throws if `path` holds a database that was never replicated.
+    ///
+    /// `families` are the column families beside the default one. A batch names them by number, so all processes need the
+    /// same order. Add a family at the end, and use it only once all processes have it.
     template <typename Node>
     ReplicatedDb(const Node &node, std::filesystem::path path, rocksdb::Options options,
-                 const plimsoll_takeover_options &replication = plimsoll::takeover_options(), Watcher watcher = {})
-        : path_(claim(std::move(path))), options_(std::move(options)), watcher_(std::move(watcher)),
-          takeover_(node, replication) {
+                 const plimsoll_takeover_options &replication = plimsoll::takeover_options(), Watcher watcher = {},
+                 std::vector<rocksdb::ColumnFamilyDescriptor> families = {})
+        : path_(claim(std::move(path))), options_(std::move(options)), families_(std::move(families)),
+          watcher_(std::move(watcher)), takeover_(node, replication) {
         options_.create_if_missing = true;
+        options_.create_missing_column_families = true;
+        // Without RocksDB's log, only this keeps the families and the bookmark at the same batch.
+        options_.atomic_flush = true;
         options_.avoid_flush_during_shutdown = true;
         takeover_.start(*this);
     }
@@ -65,6 +72,13 @@ class ReplicatedDb : private plimsoll::Engine {
         const std::shared_lock lock(replacing_);
         if (!db_) throw std::runtime_error("the database is not loaded yet");
         return reader(*db_);
+    }
+
+    /// Returns a column family. Use it only within `read`.
+    rocksdb::ColumnFamilyHandle *family(const std::string &name) const {
+        const auto found = std::ranges::find(handles_, name, &rocksdb::ColumnFamilyHandle::GetName);
+        if (found == handles_.end()) throw std::runtime_error("the database has no column family " + name);
+        return found->get();
     }
 
     /// Waits until the database holds every batch that any process has answered before this call. A `read` is then
@@ -87,11 +101,30 @@ class ReplicatedDb : private plimsoll::Engine {
     plimsoll::Takeover &takeover() { return takeover_; }
 
   private:
+    /// The only file in the checkpoints of this example's first version.
     static constexpr const char *ROWS = "rows";
     /// An empty file that marks a database as a working copy.
     static constexpr const char *MARK = "REPLICATED";
-    /// Commits wait for a digest, so it reads at most this number of rows.
-    static constexpr size_t DIGESTED_ROWS_MAX = 100'000;
+    /// An empty file that exists while `load` replaces the working copy.
+    static constexpr const char *LOADING = "LOADING";
+    /// The name of the bookmark's column family, and its only key.
+    static constexpr const char *BOOKMARK = "plimsoll";
+    /// Commits wait for a digest, so it reads only this length of each column family.
+    static constexpr size_t DIGESTED_BYTES_MAX = 2U << 20U;
+    /// Commits wait while a checkpoint flushes the memtables, so longer memtables are first flushed in the background.
+    static constexpr uint64_t UNFLUSHED_BYTES_MAX = 16U << 20U;
+
+    static void sync(const std::filesystem::path &path) {
+        const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+        const int error = file < 0 || fsync(file) != 0 ? errno : 0;
+        if (file >= 0) close(file);
+        if (error != 0) throw std::system_error(error, std::generic_category(), "cannot flush " + path.string());
+    }
+
+    static void create(const std::filesystem::path &file) {
+        if (!std::ofstream(file)) throw std::runtime_error("cannot create " + file.string());
+        sync(file.parent_path());
+    }
 
     /// Marks a directory as the working copy. Refuses any other database, because `load` would delete its rows.
     static std::filesystem::path claim(std::filesystem::path path) {
@@ -100,88 +133,163 @@ class ReplicatedDb : private plimsoll::Engine {
                                      "pass it to `plimsoll import` if a new cluster is to begin with its rows");
         }
         std::filesystem::create_directories(path);
-        if (!std::ofstream(path / MARK)) throw std::runtime_error("cannot create " + (path / MARK).string());
+        create(path / MARK);
         return path;
     }
 
-    void apply(const plimsoll_safe_record &record) override {
-        rocksdb::WriteBatch batch{std::string(plimsoll::text_of(record))};
+    /// Opens the working copy with all its column families, and with those that it lacks.
+    void open() {
+        std::vector<rocksdb::ColumnFamilyDescriptor> all{{rocksdb::kDefaultColumnFamilyName, options_}, {BOOKMARK, {}}};
+        all.insert(all.end(), families_.begin(), families_.end());
+        std::vector<std::string> stored;
+        if (std::filesystem::exists(path_ / "CURRENT")) check(rocksdb::DB::ListColumnFamilies(options_, path_, &stored));
+        for (const std::string &name : stored) {
+            if (!std::ranges::contains(all, name, &rocksdb::ColumnFamilyDescriptor::name)) all.emplace_back(name, options_);
+        }
+        rocksdb::DB *db = nullptr;
+        std::vector<rocksdb::ColumnFamilyHandle *> handles;
+        check(rocksdb::DB::Open(options_, path_, all, &handles, &db));
+        db_.reset(db);
+        for (rocksdb::ColumnFamilyHandle *handle : handles) handles_.emplace_back(handle);
+        bookmarks_ = family(BOOKMARK);
+    }
+
+    void flush_memtables(bool waits) {
+        rocksdb::FlushOptions options;
+        options.wait = waits;
+        options.allow_write_stall = true;
+        std::vector<rocksdb::ColumnFamilyHandle *> all;
+        for (const auto &handle : handles_) all.push_back(handle.get());
+        check(db_->Flush(options, all));
+    }
+
+    /// Writes a batch together with the stamp that the tables then have.
+    void write(rocksdb::WriteBatch batch, plimsoll_stamp stamp) {
+        const std::array<uint64_t, 3> words{history_, stamp.epoch, stamp.timestamp};
+        check(batch.Put(bookmarks_, BOOKMARK, {reinterpret_cast<const char *>(words.data()), sizeof words}));
         rocksdb::WriteOptions options;
         options.disableWAL = true;
         check(db_->Write(options, &batch));
+    }
+
+    void apply(const plimsoll_safe_record &record) override {
+        write(rocksdb::WriteBatch(std::string(plimsoll::text_of(record))), record.stamp);
         if (watcher_) watcher_(record.stamp, *db_);
     }
 
-    /// Returns the FNV-1a hash of the first rows, in the order of their keys.
+    void store_bookmark(plimsoll_bookmark bookmark) override {
+        history_ = bookmark.history;
+        write(rocksdb::WriteBatch(), bookmark.stamp);
+    }
+
+    std::optional<plimsoll_bookmark> last_bookmark() override {
+        if (!std::filesystem::exists(path_ / "CURRENT") || std::filesystem::exists(path_ / LOADING)) return plimsoll_bookmark{};
+        const std::unique_lock lock(replacing_);
+        open();
+        std::string stored;
+        const rocksdb::Status status = db_->Get({}, bookmarks_, BOOKMARK, &stored);
+        if (!status.IsNotFound()) check(status);
+        std::array<uint64_t, 3> words{};
+        stored.copy(reinterpret_cast<char *>(words.data()), sizeof words);
+        plimsoll_bookmark bookmark{};
+        bookmark.history = history_ = words[0];
+        bookmark.stamp.epoch = static_cast<uint32_t>(words[1]);
+        bookmark.stamp.timestamp = words[2];
+        return bookmark;
+    }
+
+    /// Returns the sum of the families' hashes, to which an empty family adds nothing.
     std::optional<plimsoll::TableDigest> digest_tables() override {
-        uint64_t hash = 0xcbf29ce484222325;
-        const auto add = [&hash](uint64_t word) { hash = (hash ^ word) * 0x100000001b3; };
-        const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator({}));
-        size_t rows = 0;
-        for (row->SeekToFirst(); row->Valid() && rows < DIGESTED_ROWS_MAX; row->Next(), rows++) {
-            for (const rocksdb::Slice &part : {row->key(), row->value()}) {
-                add(part.size());
-                for (const char byte : part.ToStringView()) add(static_cast<uint8_t>(byte));
+        uint64_t sum = 0;
+        for (const auto &handle : handles_) {
+            if (handle.get() != bookmarks_) sum += hash_of_first_rows(*handle);
+        }
+        return plimsoll::TableDigest{2, sum};
+    }
+
+    /// Hashes the first rows of a column family in the manner of FNV-1a, with all their columns.
+    uint64_t hash_of_first_rows(rocksdb::ColumnFamilyHandle &handle) const {
+        uint64_t hash = 0;
+        size_t len_bytes = 0;
+        const auto add = [&](const rocksdb::Slice &part) {
+            hash = (hash ^ (part.size() + handle.GetID())) * 0x100000001b3;
+            for (const char byte : part.ToStringView()) hash = (hash ^ static_cast<uint8_t>(byte)) * 0x100000001b3;
+            len_bytes += part.size();
+        };
+        rocksdb::ReadOptions options;
+        options.total_order_seek = true;
+        const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(options, &handle));
+        for (row->SeekToFirst(); row->Valid() && len_bytes < DIGESTED_BYTES_MAX; row->Next()) {
+            add(row->key());
+            for (const rocksdb::WideColumn &column : row->columns()) {
+                add(column.name());
+                add(column.value());
             }
         }
         check(row->status());
-        return plimsoll::TableDigest{1, hash};
+        return hash;
     }
 
-    plimsoll::PinnedView prepare_save() override {
-        const auto release = [this](const rocksdb::Snapshot *pinned) { db_->ReleaseSnapshot(pinned); };
-        const std::shared_ptr<const rocksdb::Snapshot> snapshot(db_->GetSnapshot(), release);
-        return [this, snapshot](const std::string &directory) { write_rows(*snapshot, std::filesystem::path(directory) / ROWS); };
-    }
-
-    /// Writes the rows of a snapshot into a table file, unless there are none. Runs beside `apply`.
-    void write_rows(const rocksdb::Snapshot &snapshot, const std::filesystem::path &file) const {
-        rocksdb::ReadOptions pinned;
-        pinned.snapshot = &snapshot;
-        pinned.fill_cache = false;
-        const std::unique_ptr<rocksdb::Iterator> row(db_->NewIterator(pinned));
-        row->SeekToFirst();
-        if (!row->Valid()) return check(row->status());
-        rocksdb::SstFileWriter writer(rocksdb::EnvOptions(), options_);
-        check(writer.Open(file));
-        for (; row->Valid(); row->Next()) check(writer.Put(row->key(), row->value()));
-        check(row->status());
-        check(writer.Finish());
+    /// RocksDB links its table files into the checkpoint, so Plimsoll reads only the new ones, and does so in the background.
+    plimsoll::PinnedView prepare_save_in(const std::string &directory) override {
+        uint64_t unflushed_bytes = 0;
+        db_->GetAggregatedIntProperty(rocksdb::DB::Properties::kCurSizeAllMemTables, &unflushed_bytes);
+        has_postponed_ = !has_postponed_ && unflushed_bytes > UNFLUSHED_BYTES_MAX;
+        if (has_postponed_) {
+            flush_memtables(/*waits=*/false);
+            throw plimsoll::NotNow();
+        }
+        rocksdb::Checkpoint *created = nullptr;
+        check(rocksdb::Checkpoint::Create(db_.get(), &created));
+        const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
+        // RocksDB creates the directory itself.
+        std::filesystem::remove_all(directory);
+        check(checkpoint->CreateCheckpoint(directory));
+        return [](const std::string & /*directory*/) {};
     }
 
     void load(const std::optional<std::string> &directory) override {
         const std::unique_lock lock(replacing_);
+        handles_.clear();
         db_.reset();
+        create(path_ / LOADING);
         check(rocksdb::DestroyDB(path_, options_));
-        std::filesystem::create_directories(path_);
         if (directory) {
-            for (const std::filesystem::path &file : std::filesystem::directory_iterator(*directory)) restore(file);
+            for (const std::filesystem::path &file : std::filesystem::directory_iterator(*directory)) take(file);
         }
-        db_ = open_db(options_, path_);
+        open();
         const std::filesystem::path rows = std::filesystem::path(directory.value_or("")) / ROWS;
         if (directory && std::filesystem::exists(rows)) check(db_->IngestExternalFile({rows}, {}));
-        std::clog << "rocksdb: loaded " + directory.value_or("empty tables") + "\n";
+        store_bookmark({});
+        flush_memtables(/*waits=*/true);
+        std::filesystem::remove(path_ / LOADING);
     }
 
-    /// Brings a file into the working copy, if the checkpoint is the directory of a whole database. Table files never
-    /// change, so a link is enough for them.
-    void restore(const std::filesystem::path &file) const {
+    /// Brings a file of a checkpoint into the working copy. A link is enough, because `load` gets a private directory.
+    void take(const std::filesystem::path &file) const {
         const std::filesystem::path name = file.filename();
         // The first two files are Plimsoll's.
-        if (name == "manifest" || name == "replica" || name == ROWS || name == MARK) return;
+        if (name == "manifest" || name == "replica" || name == ROWS || name == MARK || name == LOADING) return;
+        std::filesystem::remove(path_ / name);
         std::error_code cannot_link;
-        if (name.extension() == ".sst") std::filesystem::create_hard_link(file, path_ / name, cannot_link);
-        if (name.extension() != ".sst" || cannot_link) std::filesystem::copy_file(file, path_ / name);
+        std::filesystem::create_hard_link(file, path_ / name, cannot_link);
+        if (cannot_link && std::filesystem::copy_file(file, path_ / name)) sync(path_ / name);
     }
 
     void start_leading(uint32_t epoch) override { std::clog << "rocksdb: leads in epoch " + std::to_string(epoch) + "\n"; }
 
     const std::filesystem::path path_;
     rocksdb::Options options_;
+    const std::vector<rocksdb::ColumnFamilyDescriptor> families_;
     const Watcher watcher_;
     /// Keeps readers out while `load` replaces the database.
     mutable std::shared_mutex replacing_;
     std::unique_ptr<rocksdb::DB> db_;
+    std::vector<std::unique_ptr<rocksdb::ColumnFamilyHandle>> handles_;
+    rocksdb::ColumnFamilyHandle *bookmarks_ = nullptr;
+    /// The cluster's history. It is 0 from a `load` until the next bookmark, which means that the tables have no bookmark.
+    uint64_t history_ = 0;
+    bool has_postponed_ = false;
     /// The last member, so that it stops before the database closes.
     plimsoll::Takeover takeover_;
 };
