@@ -107,6 +107,8 @@ class ReplicatedDb : private plimsoll::Engine {
     static constexpr const char *MARK = "REPLICATED";
     /// An empty file that exists while `load` replaces the working copy.
     static constexpr const char *LOADING = "LOADING";
+    /// The directory in the working copy in which RocksDB makes a checkpoint.
+    static constexpr const char *PINNED = "pinned";
     /// The name of the bookmark's column family, and its only key.
     static constexpr const char *BOOKMARK = "plimsoll";
     /// Commits wait for a digest, so it reads only this length of each column family.
@@ -231,6 +233,7 @@ class ReplicatedDb : private plimsoll::Engine {
     }
 
     /// RocksDB links its table files into the checkpoint, so Plimsoll reads only the new ones, and does so in the background.
+    /// If `directory` is on another mount, RocksDB would copy them at once, so the view does that instead.
     plimsoll::PinnedView prepare_save_in(const std::string &directory) override {
         uint64_t unflushed_bytes = 0;
         db_->GetAggregatedIntProperty(rocksdb::DB::Properties::kCurSizeAllMemTables, &unflushed_bytes);
@@ -242,10 +245,17 @@ class ReplicatedDb : private plimsoll::Engine {
         rocksdb::Checkpoint *created = nullptr;
         check(rocksdb::Checkpoint::Create(db_.get(), &created));
         const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
+        std::error_code cannot_link;
+        std::filesystem::create_hard_link(path_ / MARK, std::filesystem::path(directory) / MARK, cannot_link);
+        const std::filesystem::path target = cannot_link ? path_ / PINNED : std::filesystem::path(directory);
         // RocksDB creates the directory itself.
-        std::filesystem::remove_all(directory);
-        check(checkpoint->CreateCheckpoint(directory));
-        return [](const std::string & /*directory*/) {};
+        std::filesystem::remove_all(target);
+        check(checkpoint->CreateCheckpoint(target));
+        return [target](const std::string &written) {
+            if (target == written) return;
+            std::filesystem::copy(target, written);
+            std::filesystem::remove_all(target);
+        };
     }
 
     void load(const std::optional<std::string> &directory) override {

@@ -7,11 +7,14 @@
 //! | a checkpoint that the engine writes | engine | write, so that the node can delete it |
 //! | a checkpoint that the node fetches or merges | node | read |
 //! | a file of a checkpoint | its writer | read |
+//! | a file that an engine has linked | its writer | write, without which Linux allows no further link |
 //!
 //! Each writer sets group and mode itself, so no umask matters. A setgid bit would not help: the units forbid it, and a
 //! file that the engine links or moves into a checkpoint keeps its group. The node follows no symbolic link in the
 //! store when it changes or sends a file, because the link could lead to its log or its key.
 
+use std::collections::HashSet;
+use std::ffi::OsString;
 use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, lchown};
@@ -19,7 +22,7 @@ use std::path::Path;
 
 use rustix::process::{getegid, geteuid, getgroups};
 
-use super::{AtPath as _, CheckpointStore};
+use super::{AtPath as _, CheckpointStore, MANIFEST, Manifest};
 use crate::os::shell::shell_word;
 use crate::types::ClusterId;
 
@@ -171,24 +174,27 @@ impl Sharing {
         self.set_group(checkpoint, &found)?;
         let readable = (found.mode() | READABLE_DIRECTORY) & !(GROUP_WRITE | OTHERS_ALL);
         set_mode(checkpoint, &found, if self.is_guest { readable | GROUP_WRITE } else { readable })?;
+        let linked = linked_files(checkpoint);
         for entry in fs::read_dir(checkpoint).at("read", checkpoint)? {
             let path = entry.at("read", checkpoint)?.path();
             let found = path.symlink_metadata().at("read", &path)?;
             if found.is_file() {
-                self.share_file(&path, &found)?;
+                self.share_file(&path, &found, path.file_name().is_some_and(|name| linked.contains(name)))?;
             }
         }
         Ok(())
     }
 
     /// Changes only a file that needs it: a link to a readable file may belong to another user.
-    fn share_file(self, path: &Path, found: &Metadata) -> io::Result<()> {
-        let needed = OWNER_READ | if found.gid() == self.group { GROUP_READ } else { GROUP_READ | OTHERS_READ };
-        if found.mode() & needed == needed {
+    fn share_file(self, path: &Path, found: &Metadata, is_linked: bool) -> io::Result<()> {
+        let is_opened = is_linked && is_own(found);
+        let granted = OWNER_READ | GROUP_READ | if is_opened { GROUP_WRITE } else { 0 };
+        let is_reached = found.gid() == self.group || !is_opened && found.mode() & OTHERS_READ != 0;
+        if is_reached && found.mode() & granted == granted {
             return Ok(());
         }
         self.set_group(path, found)?;
-        set_mode(path, found, found.mode() | OWNER_READ | GROUP_READ)
+        set_mode(path, found, found.mode() | granted)
     }
 
     fn set_group(self, path: &Path, found: &Metadata) -> io::Result<()> {
@@ -197,6 +203,14 @@ impl Sharing {
         }
         lchown(path, None, Some(self.group)).at("change the group of", path)
     }
+}
+
+/// Returns the names of the files that an engine has linked. There are none until the manifest is written.
+fn linked_files(checkpoint: &Path) -> HashSet<OsString> {
+    let path =
+        Some(checkpoint.join(MANIFEST)).filter(|path| path.symlink_metadata().is_ok_and(|found| found.is_file()));
+    let manifest = path.and_then(|path| Manifest::decode(&fs::read_to_string(path).ok()?).ok());
+    manifest.into_iter().flat_map(|it| it.files).filter(|file| file.is_linked).map(|file| file.name.into()).collect()
 }
 
 /// Creates the directory of a checkpoint. No other user may add or read a file before it is shared.

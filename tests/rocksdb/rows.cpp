@@ -1,6 +1,6 @@
 // Rows of every kind must outlast a restart of examples/rocksdb: from its working copy, and from a checkpoint.
 //
-//   rows DIRECTORY CONFIG
+//   rows DATABASE CONFIG DATA_DIR
 
 #include "../../examples/rocksdb/replicated_db.hpp"
 
@@ -70,20 +70,20 @@ void save(ReplicatedDb &db, const std::filesystem::path &first_checkpoint) {
 }  // namespace
 
 int main(int argc, char **argv) try {
-    require(argc == 3, "usage: rows DIRECTORY CONFIG");
-    const std::filesystem::path directory = argv[1];
+    require(argc == 4, "usage: rows DATABASE CONFIG DATA_DIR");
+    const std::filesystem::path path = argv[1];
     plimsoll::Node::create(argv[2], /*empty=*/true);
     const plimsoll::Node node(argv[2]);
     int applied = 0;
-    auto db = open(node, directory / "db", applied);
+    auto db = open(node, path, applied);
     write_rows(*db, 10, 30);
-    save(*db, directory / "node/checkpoints/0000000001");
+    save(*db, std::filesystem::path(argv[3]) / "checkpoints/0000000001");
     write_rows(*db, 30, 35);
     for (const bool keeps_working_copy : {true, false}) {
         db.reset();
-        if (!keeps_working_copy) std::filesystem::remove_all(directory / "db");
+        if (!keeps_working_copy) std::filesystem::remove_all(path);
         applied = 0;
-        db = open(node, directory / "db", applied);
+        db = open(node, path, applied);
         check_rows(*db, 10, 35);
         require(applied == 5, std::to_string(applied) + " batches were applied again, instead of those after the checkpoint");
     }

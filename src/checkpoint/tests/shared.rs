@@ -85,6 +85,24 @@ fn lent_checkpoint_shares_only_the_linked_files() {
 
 #[test]
 #[cfg(feature = "node")]
+fn node_and_engine_link_each_others_files() {
+    let Some(()) = crate::support::require("root", as_user(NODE_USER, || ())) else { return };
+    let store = TestStore::new();
+    fs::set_permissions(store.1.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    as_user(NODE_USER, || store.0.create().and_then(|()| store.0.open_to_group())).unwrap().unwrap();
+    for [writer, reader] in [[NODE_USER, ENGINE_USER], [ENGINE_USER, NODE_USER]] {
+        let save = || store.save_links(&[&store.table(&format!("{writer}.sst"), b"rows")]).unwrap();
+        let checkpoint = as_user(writer, save).unwrap();
+        let lent = as_user(reader, || store.0.lend(&checkpoint, &mut |_| true).unwrap()).unwrap();
+        let [saved, lent] =
+            [checkpoint.path(), lent.path()].map(|it| fs::metadata(it.join(format!("{writer}.sst"))).unwrap());
+        assert_eq!(saved.ino(), lent.ino());
+        assert_eq!(mode_of(&checkpoint.path().join("tables")) & 0o020, 0, "the group can write an unlinked file");
+    }
+}
+
+#[test]
+#[cfg(feature = "node")]
 fn search_finds_decay_although_each_read_meets_a_newer_checkpoint() {
     for decayed in 0..3 {
         let store = TestStore::new();
