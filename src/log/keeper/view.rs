@@ -159,7 +159,10 @@ impl RoomFacts for LogView<'_> {
     }
 
     fn is_pinned_by_other(&self) -> bool {
-        let pin = self.0.keeper.reclaim.pinned_by.map(|(position, last)| (&self.0.shards.logs[position], last));
-        pin.is_some_and(|(log, last)| log.committed < last && self.is_other(log))
+        // The search for needed entries ends at the first shard with any, which may only wait for a checkpoint.
+        let Some((first, _)) = self.0.keeper.reclaim.pinned_by else { return false };
+        let segment = self.0.head().needed;
+        let pins = |log: &&ShardLog| log.last_needed_in(segment).is_some_and(|last| last > log.committed);
+        self.0.shards.logs[first..].iter().find(pins).is_some_and(|log| self.is_other(log))
     }
 }

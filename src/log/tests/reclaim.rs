@@ -370,3 +370,21 @@ fn wrapped_log_names_its_missing_newest_segment_and_no_reused_segment() {
     let error = start(image, &pool, circular(4)).map(drop).unwrap_err();
     assert!(matches!(&error, OpenError::Missing(gap) if gap.segment.0 == newest), "{newest}: {error}");
 }
+
+/// Regression: the busy shard's own entries hid the other shard's pin, until a checkpoint covered them in a full log.
+#[test]
+fn last_room_is_kept_although_an_earlier_shard_needs_the_same_segment() {
+    let pool = BufferPool::new(4);
+    let (mut log, _) = start(Image::default(), &pool, circular(4)).unwrap();
+    log.set_rule(ShardId(1), crate::types::KeepRule::Released);
+    append(&mut log, 4, 1, b"uncommitted");
+    let room_of =
+        |log: &Log<MemDisk>, shard: u32| log.space().room_for_replicated(&records(shard, 1, 2, &[vec![7; 2000]]));
+    while room_of(&log, 1).is_ok() {
+        append(&mut log, 1, 1, &[7; 2000]);
+        submit_and_poll(&mut log);
+        let last = log.last(ShardId(1)).index;
+        log.set_committed(ShardId(1), last);
+    }
+    assert_eq!(room_of(&log, 4), Ok(()));
+}
