@@ -274,6 +274,9 @@ fn upgrade_with_engines(options: &ClusterOptions, answers_per_restart: usize) {
 /// Starts an engine of the release beside node 3 of a cluster at today's level. `tellers` run beside the other nodes.
 fn assert_engine_is_refused(cluster: &Cluster, tellers: Vec<Teller>, transactions: u64) {
     const REFUSAL: &str = "node 3 has refused an engine whose library is older than the cluster's level. Rebuild";
+    // `status` shows the highest level. An engine that attaches before its own node has risen only loses its lease.
+    let has_risen = || cluster.log(NodeId(3)).contains("has the level of release");
+    wait_for("the level of node 3", has_risen);
     let mut refused = ReleaseEngine::teller(cluster, NodeId(3), &[ENDLESS]);
     let end = wait_for_some("the end of the engine", || refused.process.try_wait().unwrap());
     let printed = refused.printed();
