@@ -13,7 +13,6 @@
 #include <fcntl.h>
 #include <unistd.h>
 
-#include <algorithm>
 #include <array>
 #include <filesystem>
 #include <fstream>
@@ -22,6 +21,7 @@
 #include <memory>
 #include <mutex>
 #include <optional>
+#include <set>
 #include <shared_mutex>
 #include <string>
 #include <utility>
@@ -76,9 +76,10 @@ class ReplicatedDb : private plimsoll::Engine {
 
     /// Returns a column family. Use it only within `read`.
     rocksdb::ColumnFamilyHandle *family(const std::string &name) const {
-        const auto found = std::ranges::find(handles_, name, &rocksdb::ColumnFamilyHandle::GetName);
-        if (found == handles_.end()) throw std::runtime_error("the database has no column family " + name);
-        return found->get();
+        for (const auto &handle : handles_) {
+            if (handle->GetName() == name) return handle.get();
+        }
+        throw std::runtime_error("the database has no column family " + name);
     }
 
     /// Waits until the database holds every batch that any process has answered before this call. A `read` is then
@@ -145,9 +146,9 @@ class ReplicatedDb : private plimsoll::Engine {
         all.insert(all.end(), families_.begin(), families_.end());
         std::vector<std::string> stored;
         if (std::filesystem::exists(path_ / "CURRENT")) check(rocksdb::DB::ListColumnFamilies(options_, path_, &stored));
-        for (const std::string &name : stored) {
-            if (!std::ranges::contains(all, name, &rocksdb::ColumnFamilyDescriptor::name)) all.emplace_back(name, options_);
-        }
+        std::set<std::string> undeclared(stored.begin(), stored.end());
+        for (const rocksdb::ColumnFamilyDescriptor &declared : all) undeclared.erase(declared.name);
+        for (const std::string &name : undeclared) all.emplace_back(name, options_);
         rocksdb::DB *db = nullptr;
         std::vector<rocksdb::ColumnFamilyHandle *> handles;
         check(rocksdb::DB::Open(options_, path_, all, &handles, &db));
