@@ -4,7 +4,7 @@ mod access;
 mod change;
 mod charter;
 mod checksum;
-pub(crate) mod digest;
+mod digest;
 mod histogram;
 mod level;
 mod members;
@@ -27,6 +27,7 @@ pub use self::charter::{KeepRule, Purpose};
 pub(crate) use self::checksum::crc32c_of_parts;
 #[cfg_attr(not(internals), doc(hidden))]
 pub use self::checksum::{crc32c, crc32c_append};
+pub use self::digest::TableDigest;
 pub use self::histogram::Histogram;
 pub use self::level::ClusterLevel;
 pub use self::members::NodeSet;

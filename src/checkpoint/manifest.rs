@@ -14,8 +14,7 @@ use std::fmt::Write as _;
 
 use super::FileChecksum;
 use crate::limits::SHARDS_MAX;
-use crate::types::digest::TableDigest;
-use crate::types::{ClusterId, ClusterLevel, Index, ShardId, crc32c};
+use crate::types::{ClusterId, ClusterLevel, Index, ShardId, TableDigest, crc32c};
 
 const TITLE_1: &str = "plimsoll-checkpoint 1";
 const TITLE_2: &str = "plimsoll-checkpoint 2";

@@ -7,9 +7,8 @@ use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 
 use super::*;
 use crate::support::{TempDir, temp_dir};
-use crate::types::digest::TableDigest;
 use crate::types::random::Random;
-use crate::types::{ClusterId, Epoch, Stamp, Timestamp};
+use crate::types::{ClusterId, Epoch, Stamp, TableDigest, Timestamp};
 use crate::watermark::ControlRecord;
 
 struct TestStore(CheckpointStore, TempDir);

@@ -17,8 +17,7 @@ use super::{
 };
 use crate::os::flock::LockedFile;
 use crate::os::random::random_u64;
-use crate::types::digest::TableDigest;
-use crate::types::{ClusterId, Index};
+use crate::types::{ClusterId, Index, TableDigest};
 use crate::watermark::replay::ReplayQueue;
 
 /// A checkpoint that is being written. Dropping it without [`CheckpointWriter::save`] abandons it.

@@ -11,8 +11,7 @@
 use core::time::Duration;
 
 use super::options::LeadershipOptions;
-use crate::types::digest::TableDigest;
-use crate::types::{NodeSet, Stamp, Time, Timestamp};
+use crate::types::{NodeSet, Stamp, TableDigest, Time, Timestamp};
 use crate::watermark::hints::TableStanding;
 use crate::wire::client::LeaseAnswer;
 use crate::wire::engine::{DigestRound, RoundDigest};

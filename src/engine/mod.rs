@@ -89,7 +89,7 @@ pub use self::error::{TakeoverError, TakeoverErrorKind};
 pub(crate) use self::shell::NodeTarget;
 #[cfg(feature = "client")]
 pub use self::shell::{ConfirmError, OwnedStream, ReadTicket, RecordRoom, Takeover, TakeoverOptions, TakeoverWatch};
-pub use crate::types::digest::TableDigest;
+pub use crate::types::TableDigest;
 use crate::types::{Epoch, ShardId, Stamp};
 pub use crate::wire::engine::EngineState;
 
