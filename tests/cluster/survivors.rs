@@ -307,7 +307,7 @@ fn assert_third_entry_is_lost(backup: &Path, name: &str) {
     let said = printed(&run(&restored, ONE, &["read", "--timeout", "60"], ""), 2);
     assert!(said.starts_with("sound\n") && said.ends_with("Continue with --from 4\n"), "{said}");
     assert_eq!(printed(&run(&restored, ONE, &["read", "--from", "4", "--timeout", "60"], ""), 0), "later\n");
-    assert_done(&run(&restored, ONE, &["release", "--shard", "0", "--through", "4", "--timeout", "60"], ""));
+    assert_done(&run(&restored, ONE, &["release", "--shard", "0", "--through", "4", "--force", "--timeout", "60"], ""));
 }
 
 #[test]
