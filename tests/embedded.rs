@@ -118,15 +118,11 @@ fn peer_that_lost_its_log_is_rejected_over_every_link() {
 }
 
 #[test]
-fn program_that_saves_a_checkpoint_itself_is_warned_of_a_missing_slash() {
-    let (sender, lines) = std::sync::mpsc::channel();
-    plimsoll::node::set_log_sink(Some(Box::new(move |_, line| drop(sender.send(line.to_string())))));
+fn program_that_saves_a_checkpoint_itself_fails_for_a_missing_slash() {
     let store = temp_dir();
     let writer = CheckpointStore::new(store.path().to_owned()).begin(ClusterId(7), vec![Index(1)]).unwrap();
     let stray = format!("{}db", writer.path().display());
     std::fs::write(writer.path().join("version"), "1").unwrap();
     std::fs::write(&stray, "rows").unwrap();
-    writer.save().unwrap();
-    wait_for("the warning", || lines.try_iter().any(|line| line.contains(&format!("{stray} lies outside"))));
-    plimsoll::node::set_log_sink(None);
+    assert!(writer.save().unwrap_err().to_string().contains(&format!("{stray} lies outside")));
 }
