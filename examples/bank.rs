@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{env, fs, process, thread};
 
-use plimsoll::{Config, Engine, NodeId, SafeRecord, ShardId, Stamp, SubmitFate, Takeover};
+use plimsoll::{Config, Engine, NodeId, SafeRecord, ShardId, Stamp, SubmitFate, TableDigest, Takeover};
 
 const REQUEST_BYTES_MAX: u64 = 1024;
 
@@ -25,9 +25,7 @@ impl Engine for Bank {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
-        let balances = self.0.lock().expect("no panic");
-        let text: String = balances.iter().map(|(name, balance)| format!("{name} {balance}\n")).collect();
-        fs::write(directory.join("balances"), text)
+        fs::write(directory.join("balances"), print(&self.0))
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
@@ -38,6 +36,15 @@ impl Engine for Bank {
         *self.0.lock().expect("no panic") = parse(&text)?;
         Ok(())
     }
+
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        Ok(Some(TableDigest::new(1, print(&self.0).bytes().fold(0, mix))))
+    }
+}
+
+fn print(balances: &Balances) -> String {
+    balances.lock().expect("no panic").iter().map(|(name, balance)| format!("{name} {balance}\n")).collect()
 }
 
 fn parse(text: &str) -> io::Result<BTreeMap<String, u64>> {
@@ -144,4 +151,13 @@ fn main() {
         eprintln!("bank: {error}");
         process::exit(1);
     }
+}
+
+#[test]
+fn bank_keeps_the_rules() -> Result<(), plimsoll::CheckFailure> {
+    plimsoll::check_engine(
+        |_directory| Ok(Bank(Arc::default())),
+        |_bank, random| Ok(format!("client{} {}\n", random % 50, random >> 48).into_bytes()),
+        &plimsoll::CheckOptions::default(),
+    )
 }

@@ -323,6 +323,8 @@ enum plimsoll_status
     PLIMSOLL_NO_STREAMS = -52,
     // A checkpoint cannot be written or read.
     PLIMSOLL_CHECKPOINT = -53,
+    // plimsoll_check_engine has found a broken rule.
+    PLIMSOLL_CHECK_FAILED = -54,
     // The node sent an invalid response: verify its log. A poll also returns this for a damaged entry. A later poll
     // succeeds once the node has repaired that entry.
     PLIMSOLL_CORRUPT = -60,

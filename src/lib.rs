@@ -51,6 +51,7 @@
 //! | To | Start at | Overview | Feature |
 //! |---|---|---|---|
 //! | replicate a transaction engine | [`Engine`], [`Takeover`] | [`engine`] | `client` |
+//! | test an engine without nodes | [`check_engine`] | [`engine`] | `client` |
 //! | append and read records | [`Client`], [`Reader`] | [`client`] | `client` |
 //! | append each record once, also after a restart | [`Writer`] | [`client`] | `client` |
 //! | do the same with tokio | [`AsyncClient`] | [`client`] | `async` |
@@ -113,6 +114,7 @@ pub use self::{
     client::{Completion, RequestId, Submit, SubmitError, SubmitOutcome, Writer, WriterError},
     client::{SafeTransaction, TransactionReadError, TransactionReader},
     engine::{Bookmark, ConfirmError, EngineState, PinnedView, ReadTicket, SafeBatch, TableDigest, TakeoverWatch},
+    engine::{CheckFailure, CheckOptions, EngineRule, check_engine},
     engine::{
         Engine, OwnedStream, RecordRoom, SafeRecord, StopCause, SubmitFate, SubmitRefusal, Takeover, TakeoverError,
         TakeoverErrorKind, TakeoverOptions,

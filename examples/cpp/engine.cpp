@@ -1,5 +1,6 @@
 // A transaction engine on three processes, which survives the kill of any one of them.
 //
+//   engine --check
 //   engine --create CONFIG
 //   engine [--connect] CONFIG TRANSACTIONS [BYTES]
 //
@@ -8,11 +9,14 @@
 // standard input. BYTES pads each record, which fills the log sooner. Set engine.streams = true and
 // engine.bundles = true in the configuration before you create the cluster. The program also works without bundles.
 //
+// --check tests the engine's functions without nodes.
+//
 // Run it once with --create, for one of the three configurations. That founds a cluster with empty tables.
 //
 // With --connect the process runs only the engine, as a service does. It uses the node of `plimsoll node --config CONFIG`
 // through engine.socket, and ends with SIGTERM.
 
+#include <plimsoll/check.hpp>
 #include <plimsoll/takeover.hpp>
 
 #include <algorithm>
@@ -69,6 +73,13 @@ class Bank : public plimsoll::Engine {
         }
         const std::lock_guard<std::mutex> lock(mutex_);
         tables_ = loaded;
+    }
+
+    std::optional<plimsoll::TableDigest> digest_tables() override {
+        const Tables present = tables();
+        uint64_t hash = present.transactions;
+        for (const uint64_t balance : present.balances) hash = (hash ^ balance) * 0x100000001b3;
+        return plimsoll::TableDigest{1, hash};
     }
 
     void start_leading(uint32_t /*epoch*/) override {
@@ -145,14 +156,25 @@ void run_beside_node(const char *config, uint64_t total, size_t bytes) {
     takeover.stop(30s);
 }
 
+void check_bank() {
+    plimsoll::check_engine([](const std::string & /*directory*/) { return std::make_unique<Bank>(); },
+                           [](Bank &bank, uint64_t /*random*/) { return std::to_string(bank.tables().transactions + 1); });
+    std::printf("the engine has passed its check\n");
+}
+
 int main(int argc, char **argv) {
+    const bool checks = argc == 2 && std::string_view(argv[1]) == "--check";
     const bool connects = argc > 1 && std::string_view(argv[1]) == "--connect";
     const std::vector<const char *> words(argv + (connects ? 2 : 1), argv + argc);
-    if (words.size() != 2 && words.size() != 3) {
-        std::cerr << "usage: " << argv[0] << " --create CONFIG | [--connect] CONFIG TRANSACTIONS [BYTES]\n";
+    if (!checks && words.size() != 2 && words.size() != 3) {
+        std::cerr << "usage: " << argv[0] << " --check | --create CONFIG | [--connect] CONFIG TRANSACTIONS [BYTES]\n";
         return 2;
     }
     try {
+        if (checks) {
+            check_bank();
+            return 0;
+        }
         if (std::string_view(words[0]) == "--create") {
             plimsoll::Node::create(words[1], /*empty=*/true);
             return 0;

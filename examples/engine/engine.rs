@@ -9,7 +9,7 @@ use plimsoll::{Engine, Epoch, SafeBatch, SafeRecord, Stamp, StopCause, TableDige
 
 use crate::common::lock;
 use crate::pool::ScopedPool;
-use crate::replay::ReplicaTables;
+use crate::replay::{PARTITIONS, ReplicaTables};
 use crate::tables::Tables;
 
 const CHECKPOINT_FILE: &str = "tables";
@@ -42,7 +42,6 @@ pub(crate) struct TransactionCounts {
 
 #[derive(Debug)]
 pub(crate) struct SharedState {
-    pub(crate) takeover: Takeover,
     pub(crate) safe_tables: Mutex<ReplicaTables>,
     pub(crate) tenure: Mutex<Option<Arc<Tenure>>>,
     pub(crate) counts: TransactionCounts,
@@ -58,9 +57,28 @@ pub(crate) struct SharedState {
 }
 
 pub(crate) struct Bank {
+    /// `None` in a test without nodes.
+    pub(crate) takeover: Option<Takeover>,
     pub(crate) shared: Arc<SharedState>,
     pub(crate) accounts: u32,
     pub(crate) pool: ScopedPool,
+}
+
+impl Bank {
+    pub(crate) fn new(takeover: Option<Takeover>, accounts: u32) -> io::Result<Bank> {
+        let shared = Arc::new(SharedState {
+            safe_tables: Mutex::new(ReplicaTables::new(accounts)),
+            tenure: Mutex::default(),
+            counts: TransactionCounts::default(),
+            last_answered: Mutex::default(),
+            has_resumed: false.into(),
+            quiet: false.into(),
+            quiet_workers: 0.into(),
+            stop: false.into(),
+        });
+        // The takeover's own thread applies one partition.
+        Ok(Bank { takeover, shared, accounts, pool: ScopedPool::start(PARTITIONS - 1)? })
+    }
 }
 
 impl Engine for Bank {
@@ -100,7 +118,9 @@ impl Engine for Bank {
         let tables = Tables::new(&lock(&self.shared.safe_tables));
         *lock(&self.shared.tenure) = Some(Arc::new(Tenure { epoch, tables, served: AtomicU64::new(0) }));
         // The log needs no checkpoint yet, but the restart after a kill is to begin with one.
-        self.shared.takeover.request_checkpoint();
+        if let Some(takeover) = &self.takeover {
+            takeover.request_checkpoint();
+        }
         Ok(())
     }
 

@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -14,8 +14,6 @@ use crate::bank::Random;
 use crate::common::{EngineError, Settings, lock};
 use crate::engine::{Bank, SharedState};
 use crate::journal::{Journal, JournalKind};
-use crate::pool::ScopedPool;
-use crate::replay::{PARTITIONS, ReplicaTables};
 use crate::worker::{Worker, WorkerLoad};
 
 const REPORT_PERIOD: Duration = Duration::from_millis(10);
@@ -39,35 +37,25 @@ pub(crate) fn run(settings: &Settings, config: &Path, incarnation: u32) -> Resul
     options.digest_every = Some(Duration::from_secs(1));
     // The takeover shares its cores with the lanes.
     options.spin = Duration::ZERO;
-    let shared = Arc::new(SharedState {
-        takeover: Takeover::new(options).map_err(EngineError::new)?,
-        safe_tables: Mutex::new(ReplicaTables::new(settings.accounts)),
-        tenure: Mutex::default(),
-        counts: Default::default(),
-        last_answered: Mutex::default(),
-        has_resumed: false.into(),
-        quiet: false.into(),
-        quiet_workers: 0.into(),
-        stop: false.into(),
-    });
-    // The takeover's own thread applies one partition.
-    let pool = ScopedPool::start(PARTITIONS - 1).map_err(EngineError::context("starting a thread"))?;
-    let bank = Bank { shared: Arc::clone(&shared), accounts: settings.accounts, pool };
-    shared.takeover.start(bank).map_err(EngineError::new)?;
+    let takeover = Takeover::new(options).map_err(EngineError::new)?;
+    let bank =
+        Bank::new(Some(takeover.clone()), settings.accounts).map_err(EngineError::context("starting a thread"))?;
+    let shared = Arc::clone(&bank.shared);
+    takeover.start(bank).map_err(EngineError::new)?;
     let mut workers = Vec::new();
     for index in 0..settings.workers {
         let load = worker_load(settings, id.0, incarnation, index)?;
-        let stream = shared.takeover.own_stream(ShardId(index)).map_err(EngineError::new)?;
-        let worker = Worker::new(stream, load, Arc::clone(&shared));
+        let stream = takeover.own_stream(ShardId(index)).map_err(EngineError::new)?;
+        let worker = Worker::new(takeover.clone(), stream, load, Arc::clone(&shared));
         workers.push(spawn(&format!("worker-{index}"), move || worker.run())?);
     }
     let filler = Attachment::embedded(&node.attach_point(), filler).map_err(EngineError::new)?;
-    serve_coordinator(&shared, &workers, filler)?;
+    serve_coordinator(&takeover, &shared, &workers, filler)?;
     shared.stop.store(true, Ordering::Relaxed);
     for worker in workers {
         worker.join().map_err(|_| EngineError("a worker has panicked".to_owned()))??;
     }
-    shared.takeover.stop(STOP_TIMEOUT).map_err(EngineError::new)?;
+    takeover.stop(STOP_TIMEOUT).map_err(EngineError::new)?;
     node.stopper().stop();
     node.wait().map_err(EngineError::new)
 }
@@ -103,6 +91,7 @@ fn commands() -> Result<Receiver<String>, EngineError> {
 
 /// Follows the coordinator's commands and reports the state, until the process is to stop or a worker has failed.
 fn serve_coordinator(
+    takeover: &Takeover,
     shared: &SharedState,
     workers: &[WorkerThread],
     mut filler: Attachment,
@@ -112,7 +101,7 @@ fn serve_coordinator(
     while !workers.iter().any(JoinHandle::is_finished) {
         match commands.recv_timeout(REPORT_PERIOD).as_deref() {
             Ok("quiet") => shared.quiet.store(true, Ordering::Relaxed),
-            Ok("lead") => shared.takeover.request_lead(),
+            Ok("lead") => takeover.request_lead(),
             Ok("fill") => {
                 // A follower, a full ring and a full log refuse the record. The coordinator asks again.
                 filler.poll(|_| {});
@@ -125,10 +114,10 @@ fn serve_coordinator(
             Ok(_) | Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {}
         }
-        if let Some(failure) = shared.takeover.failure() {
+        if let Some(failure) = takeover.failure() {
             return Err(EngineError::new(failure));
         }
-        let report = state_line(shared, workers.len());
+        let report = state_line(takeover, shared, workers.len());
         if report != last_report {
             send_line(&report);
             last_report = report;
@@ -137,12 +126,12 @@ fn serve_coordinator(
     Ok(())
 }
 
-fn state_line(shared: &SharedState, workers: usize) -> String {
+fn state_line(takeover: &Takeover, shared: &SharedState, workers: usize) -> String {
     let counts = &shared.counts;
     // In this order: a process is idle if its workers are quiet, and their transactions are applied or dead.
     let is_quiet = shared.quiet_workers.load(Ordering::Acquire) == workers as u64;
     let is_idle = is_quiet && counts.ended.load(Ordering::Acquire) == counts.begun.load(Ordering::Relaxed);
-    let applied = shared.takeover.applied();
+    let applied = takeover.applied();
     let is_idle = is_idle && applied >= *lock(&shared.last_answered);
     let tenure = lock(&shared.tenure).clone();
     let numbers = [

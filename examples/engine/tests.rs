@@ -5,11 +5,13 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Barrier, Mutex};
 
-use plimsoll::{Epoch, Stamp, Timestamp};
+use plimsoll::{CheckOptions, Epoch, Stamp, Timestamp, check_engine};
 
 use crate::bank::{
     BalanceKey, Balances, CHECKING, INITIAL_BALANCE, Operation, ROW_BYTES, Random, SAVINGS, decode_row, encode_row,
 };
+use crate::common::lock;
+use crate::engine::Bank;
 use crate::pool::ScopedPool;
 use crate::replay::{self, PARTITIONS, ReplicaTables};
 use crate::tables::{OccTransaction, Tables};
@@ -34,6 +36,23 @@ fn record_with(balance: i64) -> Vec<u8> {
     replay::encode(7, &[3; ROW_BYTES], &[(ACCOUNT, balance)], |field| record.extend(field));
     assert_eq!(record.len(), replay::len_bytes(1));
     record
+}
+
+#[test]
+fn bank_passes_the_check_of_engines() {
+    let next_record = |bank: &mut Bank, id: u64| {
+        let tenure = lock(&bank.shared.tenure).clone().unwrap();
+        let operation = Operation::random(&mut Random::new(id), bank.accounts);
+        let mut attempt = OccTransaction::new(&tenure.tables);
+        let row = encode_row(&operation, &operation.execute(&mut attempt));
+        let mut record = Vec::new();
+        let encode = |writes: &[_]| {
+            replay::encode(id, &row, writes, |field| record.extend(field));
+            std::io::Result::Ok(())
+        };
+        attempt.commit(encode).unwrap().map(|()| record)
+    };
+    check_engine(|_| Bank::new(None, 100), next_record, &CheckOptions::default()).unwrap();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use plimsoll::{OwnedStream, Stamp, SubmitFate, SubmitRefusal};
+use plimsoll::{OwnedStream, Stamp, SubmitFate, SubmitRefusal, Takeover};
 
 use crate::bank::{Operation, Random, encode_row};
 use crate::common::{EngineError, lock};
@@ -43,6 +43,7 @@ struct PendingReply {
 }
 
 pub(crate) struct Worker {
+    takeover: Takeover,
     stream: OwnedStream,
     load: WorkerLoad,
     shared: Arc<SharedState>,
@@ -53,8 +54,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub(crate) fn new(stream: OwnedStream, load: WorkerLoad, shared: Arc<SharedState>) -> Worker {
-        Worker { stream, load, shared, tenure: None, next_due: Instant::now(), waiting: VecDeque::new() }
+    pub(crate) fn new(takeover: Takeover, stream: OwnedStream, load: WorkerLoad, shared: Arc<SharedState>) -> Worker {
+        Worker { takeover, stream, load, shared, tenure: None, next_due: Instant::now(), waiting: VecDeque::new() }
     }
 
     pub(crate) fn run(mut self) -> Result<(), EngineError> {
@@ -127,7 +128,7 @@ impl Worker {
 
     /// Waits for the oldest transaction, at most for `timeout`. Then replies for all transactions that are safe.
     fn reply(&mut self, timeout: Duration) -> Result<(), EngineError> {
-        let SharedState { takeover, counts, last_answered, .. } = &*self.shared;
+        let (takeover, SharedState { counts, last_answered, .. }) = (&self.takeover, &*self.shared);
         let Some(oldest) = self.waiting.front() else {
             std::thread::sleep(timeout);
             return Ok(());

@@ -107,6 +107,7 @@ class Engine {
     virtual void epoch_ended(plimsoll_stamp /*last*/) {}
 
   private:
+    friend class EngineCheck;
     friend class Takeover;
 
     /// Override this to get records in batches, for example to apply them on several threads. Return when all are applied;
@@ -115,10 +116,10 @@ class Engine {
     /// It is private because an override cannot fall back on it: an override calls `apply` itself.
     virtual void apply_batch(SafeBatch /*batch*/) { declines_batches_ = true; }
 
-    plimsoll_engine callbacks() {
+    static plimsoll_engine callbacks(Engine *engine) {
         plimsoll_engine table{};
         table.size_bytes = sizeof table;
-        table.context = this;
+        table.context = engine;
         table.apply = on_apply;
         table.flush = on<plimsoll_stamp, &Engine::flush>;
         table.save = on_save;
@@ -141,20 +142,25 @@ class Engine {
         return table;
     }
 
-    /// Runs `call` on the engine. Returns null, or the text of an exception, which must not reach the library. The
-    /// text is kept in the member `text`.
+    /// Runs `call`. Returns null, or the text of an exception, which must not reach the library. It is kept in `text`.
     template <typename Call>
-    static const char *guarded(void *context, Call call, std::string Engine::*text = &Engine::error_) {
-        Engine &engine = *static_cast<Engine *>(context);
+    static const char *catching(std::string &text, Call call) {
         try {
-            call(engine);
+            call();
             return nullptr;
         } catch (const std::exception &error) {
-            engine.*text = error.what();
-            return (engine.*text).empty() ? "the engine has thrown an exception without a text" : (engine.*text).c_str();
+            text = error.what();
+            return text.empty() ? "the engine has thrown an exception without a text" : text.c_str();
         } catch (...) {
             return "the engine has thrown an exception that is no std::exception";
         }
+    }
+
+    /// Runs `call` on the engine, and keeps the text of an exception in the member `text`.
+    template <typename Call>
+    static const char *guarded(void *context, Call call, std::string Engine::*text = &Engine::error_) {
+        Engine &engine = *static_cast<Engine *>(context);
+        return catching(engine.*text, [&] { call(engine); });
     }
 
     template <typename Argument, void (Engine::*function)(Argument)>
@@ -360,7 +366,7 @@ class Takeover {
 
     /// Starts the thread that calls the engine.
     void start(Engine &engine) {
-        const plimsoll_engine callbacks = engine.callbacks();
+        const plimsoll_engine callbacks = Engine::callbacks(&engine);
         const plimsoll_engine_extras extras = Engine::extras();
         check(plimsoll_takeover_start_with(get(), &callbacks, &extras));
     }

@@ -87,7 +87,8 @@ impl ChecksumKind {
 
 /// Passes all content to `take`, and returns its length.
 fn read_all(mut content: impl Read, pace: Pace<'_>, mut take: impl FnMut(&[u8])) -> io::Result<u64> {
-    let (mut bytes, mut len_bytes) = (vec![0; READ_BYTES], 0);
+    let mut bytes = vec![0; READ_BYTES];
+    let mut len_bytes = 0;
     loop {
         match content.read(&mut bytes) {
             Ok(0) => return Ok(len_bytes),
@@ -111,7 +112,8 @@ impl CheckpointFile {
     /// Describes the damage of the file in `directory`, if it has any. An error says nothing about the file: the
     /// process may lack descriptors, memory or rights, or `pace` has returned false.
     pub(crate) fn find_damage(&self, directory: &Path, pace: Pace<'_>) -> io::Result<Option<String>> {
-        let (name, path) = (&self.name, directory.join(&self.name));
+        let name = &self.name;
+        let path = directory.join(&self.name);
         match File::open(&path).and_then(|file| self.matches(file, pace)) {
             Ok(is_whole) => Ok((!is_whole).then(|| format!("{name} does not match its checksum"))),
             Err(error) if is_damage(&error) => Ok(Some(format!("{name}: {error}"))),

@@ -97,9 +97,11 @@ impl<'a> DecaySearch<'a> {
             let has_file = |newest: &Path| version.is_some() && FileVersion::at(&newest.join(&file.name)) == version;
             self.store.newest_path().filter(|newest| newest == checkpoint || has_file(newest))
         };
-        let (mut is_open, mut is_replaced) = (false, false);
+        let mut is_open = false;
+        let mut is_replaced = false;
         let damage = file.find_damage(checkpoint, &mut |len_bytes| {
-            (is_open, is_replaced) = (true, holder().is_none());
+            is_open = true;
+            is_replaced = holder().is_none();
             !is_replaced && pace(len_bytes)
         });
         let damage = if is_replaced { None } else { damage? };

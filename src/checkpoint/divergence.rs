@@ -1,4 +1,4 @@
-//! The mark with which an engine tells its node, and its later processes, that its tables may be wrong.
+//! The marks with which an engine tells its node, and its later processes, that its tables or its `save` may be wrong.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -8,6 +8,8 @@ use crate::watermark::hints::TableStanding;
 
 /// The names of the marks, the worse first. Each is a directory, because creating one follows no symbolic link.
 const MARKS: [(TableStanding, &str); 2] = [(TableStanding::Diverged, "diverged"), (TableStanding::Doubted, "disputed")];
+
+const FAILED_TRIAL: &str = "trial-failed";
 
 impl CheckpointStore {
     fn mark(&self) -> Option<(TableStanding, &'static str)> {
@@ -21,18 +23,32 @@ impl CheckpointStore {
 
     /// Stores a standing durably. The new mark exists before the former mark goes.
     pub(crate) fn set_standing(&self, standing: TableStanding) -> io::Result<()> {
-        for (_, name) in MARKS.into_iter().filter(|(marked, _)| *marked == standing) {
-            let path = self.directory.join(name);
-            fs::create_dir_all(&path).at("create", &path)?;
-        }
-        for (_, name) in MARKS.into_iter().filter(|(marked, _)| *marked != standing) {
-            let path = self.directory.join(name);
-            match fs::remove_dir(&path) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed.at("delete", &path)?,
+        for is_set in [true, false] {
+            for (_, name) in MARKS.into_iter().filter(|(marked, _)| (*marked == standing) == is_set) {
+                self.set_mark(name, is_set)?;
             }
         }
         self.sync()
+    }
+
+    /// Returns whether the trial of a first checkpoint has failed, and none has passed since.
+    pub(crate) fn has_failed_trial(&self) -> bool {
+        self.directory.join(FAILED_TRIAL).exists()
+    }
+
+    pub(crate) fn set_failed_trial(&self, has_failed: bool) -> io::Result<()> {
+        self.set_mark(FAILED_TRIAL, has_failed).and_then(|()| self.sync())
+    }
+
+    fn set_mark(&self, name: &str, is_set: bool) -> io::Result<()> {
+        let path = self.directory.join(name);
+        if is_set {
+            return fs::create_dir_all(&path).at("create", &path);
+        }
+        match fs::remove_dir(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.at("delete", &path),
+        }
     }
 
     /// Returns whether these checkpoints may hold the tables of an engine that a majority has outvoted.

@@ -3,18 +3,19 @@
 //! plimsoll-checkpoint 2
 //! cluster 00c0ffee00c0ffee
 //! covers 4711                   a line for each shard, from 0 on: the last index
+//! author 00c0ffee00c0ff 2 checked   the history, the node of the engine, and whether a load had matched a digest
 //! digest 1 00000000c0ffee00     the version and the value of the tables' digest, if the engine has one
 //! file 1048576 SHA256 tables    the length, the checksum and the name
 //! link 1048576 SHA256 17.sst    a file that the engine has linked, and so never changes
 //! end 01234567                  CRC32C of all lines before
 //! ```
-//! Version 1 has neither `digest` nor `link`, and a file has its CRC32C. Release 0.1.3 reads only that version.
+//! Version 1 has no `author`, `digest` or `link`, and a file has its CRC32C. Release 0.1.3 reads only that version.
 
 use std::fmt::Write as _;
 
 use super::FileChecksum;
 use crate::limits::SHARDS_MAX;
-use crate::types::{ClusterId, ClusterLevel, Index, ShardId, TableDigest, crc32c};
+use crate::types::{ClusterId, ClusterLevel, Index, NodeId, ShardId, TableDigest, crc32c};
 
 const TITLE_1: &str = "plimsoll-checkpoint 1";
 const TITLE_2: &str = "plimsoll-checkpoint 2";
@@ -26,10 +27,23 @@ pub struct Manifest {
     pub cluster: ClusterId,
     /// The last covered index of each shard, from shard 0 on.
     pub covered: Vec<Index>,
+    /// The engine that has saved the tables. `None` if its takeover has not named it, and after a restore.
+    pub author: Option<CheckpointAuthor>,
     /// The digest of the saved tables. They must have the same digest after a load.
     pub digest: Option<TableDigest>,
     /// All files except the manifest, by name.
     pub files: Vec<CheckpointFile>,
+}
+
+/// The engine that has saved a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckpointAuthor {
+    /// The founding of its cluster, as in a [`Bookmark`](crate::engine::Bookmark).
+    pub history: u64,
+    /// The node beside which it ran.
+    pub node: NodeId,
+    /// Whether it knew of a load that has given the saved digest.
+    pub is_checked: bool,
 }
 
 /// File of a checkpoint.
@@ -68,7 +82,11 @@ impl Manifest {
     /// Returns the level that a cluster needs for this manifest.
     pub(crate) fn level(&self) -> ClusterLevel {
         let is_new = |file: &CheckpointFile| file.is_linked || file.checksum.identifies_content();
-        if self.digest.is_some() || self.files.iter().any(is_new) { ClusterLevel::Own } else { ClusterLevel::Last }
+        if self.author.is_some() || self.digest.is_some() || self.files.iter().any(is_new) {
+            ClusterLevel::Own
+        } else {
+            ClusterLevel::Last
+        }
     }
 
     fn title(&self) -> &'static str {
@@ -77,10 +95,13 @@ impl Manifest {
 
     /// Returns the text of the manifest.
     pub fn encode(&self) -> String {
-        let Manifest { cluster, covered, digest, files } = self;
+        let Manifest { cluster, covered, author, digest, files } = self;
         let mut text = format!("{}\ncluster {:016x}\n", self.title(), cluster.0);
         for index in covered {
             let _ = writeln!(text, "covers {index}");
+        }
+        if let Some(CheckpointAuthor { history, node, is_checked }) = author {
+            let _ = writeln!(text, "author {history:014x} {node} {}checked", if *is_checked { "" } else { "un" });
         }
         if let Some(TableDigest { version, value }) = digest {
             let _ = writeln!(text, "digest {version} {value:016x}");
@@ -106,7 +127,8 @@ impl Manifest {
         let Some(title @ (TITLE_1 | TITLE_2)) = lines.next() else {
             return Err("its manifest has a format that this build does not read".to_owned());
         };
-        let mut manifest = Manifest { cluster: ClusterId(0), covered: Vec::new(), digest: None, files: Vec::new() };
+        let mut manifest =
+            Manifest { cluster: ClusterId(0), covered: Vec::new(), author: None, digest: None, files: Vec::new() };
         for line in lines {
             manifest.read_line(line).ok_or_else(|| format!("its manifest has an invalid line: {line}"))?;
         }
@@ -119,13 +141,22 @@ impl Manifest {
             ("covers", index) if self.covered.len() < SHARDS_MAX as usize => {
                 self.covered.push(Index(index.parse().ok()?));
             }
+            ("author", author) => {
+                let [history, node, proof @ ("checked" | "unchecked")] = *Vec::from_iter(author.split(' ')) else {
+                    return None;
+                };
+                let history = u64::from_str_radix(history, 16).ok()?;
+                let node = NodeId(node.parse().ok()?);
+                self.author = Some(CheckpointAuthor { history, node, is_checked: proof == "checked" });
+            }
             ("digest", digest) => {
                 let (version, value) = digest.split_once(' ')?;
                 self.digest = Some(TableDigest::new(version.parse().ok()?, u64::from_str_radix(value, 16).ok()?));
             }
             (kind @ ("file" | "link"), file) => {
                 let mut words = file.splitn(3, ' ');
-                let (len_bytes, checksum) = (words.next()?.parse().ok()?, FileChecksum::parse(words.next()?)?);
+                let len_bytes = words.next()?.parse().ok()?;
+                let checksum = FileChecksum::parse(words.next()?)?;
                 let name = words.next().filter(|name| is_file_name(name))?.to_owned();
                 self.files.push(CheckpointFile { name, len_bytes, checksum, is_linked: kind == "link" });
             }

@@ -6,7 +6,7 @@ use super::{AtPath as _, Checkpoint, CheckpointWriter, REPLICA};
 use crate::types::ClusterId;
 
 impl CheckpointWriter {
-    /// Fails if the engine has left a file beside the directory. Nobody can tell whether it holds a table.
+    /// Fails if the engine has left a file beside the directory. That file may hold a table.
     pub(crate) fn check_strays(&self) -> io::Result<()> {
         let Some(wrapper) = self.path.parent() else { return Ok(()) };
         for entry in fs::read_dir(wrapper).at("read", wrapper)? {

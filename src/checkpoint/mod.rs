@@ -10,6 +10,9 @@
 //!             decayed-FILE/            empty: a file that the engine links has decayed
 //!             founding                 the founding of the cluster that the checkpoints belong to
 //!             0000000007.of-FOUNDING/  set aside, because it may belong to another cluster
+//!             0000000007.X.foreign/    set aside, because its author belongs to another cluster
+//!             0000000007.X.diverged/   set aside until it is replaced, because its author's tables have diverged
+//!             trial-failed/            empty: no engine saves a first checkpoint without a trial
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
 //!             diverged/ or disputed/   empty: the engine's tables differ from the majority, or from a peer
 //! ```
@@ -26,6 +29,8 @@
 //! replaces a damaged one.
 
 mod access;
+#[cfg(feature = "node")]
+mod authors;
 mod checksum;
 mod damage;
 #[cfg(feature = "node")]
@@ -56,18 +61,21 @@ use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use rustix::io::{Errno, retry_on_intr};
 
 pub(crate) use self::access::{READ_ONLY_REMEDY, create_private, is_own};
+#[cfg(feature = "node")]
+pub(crate) use self::authors::AuthorRule;
 pub use self::checksum::FileChecksum;
 #[cfg(feature = "node")]
 pub(crate) use self::decay::{DamageReport, DecaySearch};
 pub(crate) use self::lend::LentCheckpoint;
-pub use self::manifest::{CheckpointFile, Manifest};
+pub use self::manifest::{CheckpointAuthor, CheckpointFile, Manifest};
 use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 #[cfg(feature = "node")]
-pub(crate) use self::transfer::{Transfer, TransferEnd};
+pub(crate) use self::transfer::{CheckpointTransfer, TransferEnd};
 #[cfg(feature = "node")]
 pub(crate) use self::watch::ChangeWatch;
 pub use self::writer::CheckpointWriter;
+pub(crate) use self::writer::SealedCheckpoint;
 use crate::os::errno::is_lost_data;
 use crate::os::flock::LockedFile;
 use crate::os::fork;

@@ -97,7 +97,8 @@ fn manifests_survive_encoding_and_damaged_ones_are_rejected() {
         is_linked: false,
     };
     let files = vec![file("end 0"), file("with a space")];
-    let manifest = Manifest { cluster: ClusterId(9), covered: vec![Index(0), Index(77)], digest: None, files };
+    let manifest =
+        Manifest { cluster: ClusterId(9), covered: vec![Index(0), Index(77)], author: None, digest: None, files };
     let text = manifest.encode();
     assert_eq!(Manifest::decode(&text).as_ref(), Ok(&manifest));
     let mut random = Random::new(3);

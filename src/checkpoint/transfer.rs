@@ -33,7 +33,7 @@ enum FileOrigin {
 }
 
 /// One attempt to fetch a checkpoint.
-pub(crate) struct Transfer<'a> {
+pub(crate) struct CheckpointTransfer<'a> {
     store: &'a CheckpointStore,
     /// The directory with the parts. Its manifest lists the files of the result.
     parts: Checkpoint,
@@ -41,7 +41,7 @@ pub(crate) struct Transfer<'a> {
     origins: Vec<FileOrigin>,
 }
 
-/// The result of [`Transfer::finish`].
+/// The result of [`CheckpointTransfer::finish`].
 pub(crate) enum TransferEnd {
     /// The newest checkpoint covers all that the fetched one does.
     Adopted(Checkpoint),
@@ -70,7 +70,7 @@ impl CheckpointStore {
     }
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> CheckpointTransfer<'a> {
     /// Plans the transfer of a checkpoint, and deletes the parts that it does not need. `source` differs between any
     /// two checkpoints. The own files with the checksums in `distrusted` are damaged.
     pub(crate) fn begin(
@@ -78,7 +78,7 @@ impl<'a> Transfer<'a> {
         manifest: &Manifest,
         source: &str,
         distrusted: &HashSet<FileChecksum>,
-    ) -> io::Result<Transfer<'a>> {
+    ) -> io::Result<CheckpointTransfer<'a>> {
         let directory = store.fetched_path();
         // A directory of another user could have links that lead the writes elsewhere.
         if !directory.symlink_metadata().is_ok_and(|found| found.is_dir() && is_own(&found)) {
@@ -116,7 +116,7 @@ impl<'a> Transfer<'a> {
             }
         }
         write_manifest(&directory, &manifest.encode())?;
-        Ok(Transfer { store, parts: Checkpoint::open(directory)?, origins })
+        Ok(CheckpointTransfer { store, parts: Checkpoint::open(directory)?, origins })
     }
 
     /// Returns each file that the node lacks: its position in the manifest, its length, and the path of its part.
@@ -130,7 +130,8 @@ impl<'a> Transfer<'a> {
     pub(crate) fn finish(self, distrusted: &mut HashSet<FileChecksum>) -> io::Result<TransferEnd> {
         let whole = self.parts.path.join(WHOLE);
         create_private(&whole).at("create", &whole)?;
-        let (mut end, mut damaged_parts) = (None, Vec::new());
+        let mut end = None;
+        let mut damaged_parts = Vec::new();
         for (file, origin) in self.parts.manifest.files.iter().zip(&self.origins) {
             let Some(what) = self.place(file, origin, &whole)? else { continue };
             damaged_parts.extend(origin.part());

@@ -9,9 +9,12 @@ use std::sync::OnceLock;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::retry_on_intr;
 
-use super::checksum::ChecksumKind;
+use super::checksum::{ChecksumKind, Pace};
 use super::shared::{FileVersion, KnownFiles};
-use super::{AtPath as _, Checkpoint, CheckpointFile, CheckpointStore, Manifest, REPLICA, UNFINISHED};
+use super::{
+    AtPath as _, Checkpoint, CheckpointAuthor, CheckpointFile, CheckpointStore, LentCheckpoint, Manifest, REPLICA,
+    UNFINISHED,
+};
 use super::{
     create_private, is_own, lock, lock_file, open_directory, remove_if_unused, remove_wrapper, write_manifest,
 };
@@ -30,10 +33,19 @@ pub struct CheckpointWriter {
     cluster: ClusterId,
     covered: Vec<Index>,
     checksums: ChecksumKind,
+    author: Option<CheckpointAuthor>,
     digest: Option<TableDigest>,
     /// The content of the file `replica`, if the library has written it.
     replica: OnceLock<Vec<u8>>,
     lock: LockedFile,
+}
+
+/// A checkpoint whose files are durable, and that does not count yet. The node deletes it if it is dropped.
+pub(crate) struct SealedCheckpoint {
+    store: CheckpointStore,
+    number: u64,
+    checkpoint: Checkpoint,
+    _writing: LockedFile,
 }
 
 impl CheckpointStore {
@@ -66,6 +78,7 @@ impl CheckpointStore {
                     cluster,
                     covered,
                     checksums: ChecksumKind::Crc32c,
+                    author: None,
                     digest: None,
                     replica: OnceLock::new(),
                     lock,
@@ -121,13 +134,16 @@ impl CheckpointWriter {
     }
 
     /// The last entry of each shard that the checkpoint covers.
+    #[cfg(feature = "node")]
     pub(crate) fn covered(&self) -> &[Index] {
         &self.covered
     }
 
-    /// Writes the manifest in version 2, with the digest of the tables if there is one. The cluster needs its new level.
-    pub(crate) fn use_version_2(&mut self, digest: Option<TableDigest>) {
-        (self.checksums, self.digest) = (ChecksumKind::Sha256, digest);
+    /// Writes the manifest in version 2, with the author and the digest if there are any. Needs the new level.
+    pub(crate) fn use_version_2(&mut self, author: Option<CheckpointAuthor>, digest: Option<TableDigest>) {
+        self.checksums = ChecksumKind::Sha256;
+        self.author = author;
+        self.digest = digest;
     }
 
     /// Abandons the checkpoint, and deletes its files at once.
@@ -148,18 +164,60 @@ impl CheckpointWriter {
     /// If a file cannot be read or written, if the directory contains anything but files, or if a file such as
     /// `DIRECTORY.tmp` is left beside it. Also in a forked child: it may write the files, but its parent saves them.
     pub fn save(self) -> io::Result<Checkpoint> {
+        self.seal()?.publish()
+    }
+
+    /// Makes all files and the manifest durable.
+    pub(crate) fn seal(self) -> io::Result<SealedCheckpoint> {
         self.lock.check_process()?;
         self.check_strays()?;
-        let CheckpointWriter { store, number, path, cluster, covered, checksums, digest, replica, lock: _writing } =
-            self;
+        let CheckpointWriter {
+            store,
+            number,
+            path,
+            cluster,
+            covered,
+            checksums,
+            author,
+            digest,
+            replica,
+            lock: _writing,
+        } = self;
         // No child keeps the lock that makes readers wait.
         let lock = lock(&path, FlockOperation::LockExclusive)?;
         replica.get().map_or(Ok(()), |state| keep_replica(&path, state))?;
         // The engine may have given its files any mode.
         store.share(&path)?;
-        let manifest = Manifest { cluster, covered, digest, files: list_files(&store, &path, checksums)? };
+        let manifest = Manifest { cluster, covered, author, digest, files: list_files(&store, &path, checksums)? };
         write_manifest(&path, &manifest.encode())?;
         store.share(&path)?;
+        Ok(SealedCheckpoint { store, number, checkpoint: Checkpoint { path, manifest, lock }, _writing })
+    }
+}
+
+impl SealedCheckpoint {
+    pub(crate) fn covered(&self) -> &[Index] {
+        &self.checkpoint.manifest.covered
+    }
+
+    /// The directory with all checkpoints.
+    pub(crate) fn store(&self) -> &Path {
+        &self.store.directory
+    }
+
+    /// Returns a private copy for a load.
+    pub(crate) fn lend(&self, pace: Pace<'_>) -> io::Result<LentCheckpoint> {
+        self.store.lend(&self.checkpoint, pace)
+    }
+
+    /// Deletes its files at once.
+    pub(crate) fn discard(self) {
+        remove_wrapper(&self.checkpoint.path);
+    }
+
+    /// Gives it its final name, and returns the node's newest checkpoint: see [`CheckpointWriter::save`].
+    pub(crate) fn publish(self) -> io::Result<Checkpoint> {
+        let SealedCheckpoint { store, number, checkpoint: Checkpoint { path, manifest, lock }, _writing } = self;
         let names = store.lock()?;
         if let Ok(Some(newest)) = store.newest()
             && newest.manifest.covers_more_than(&manifest)

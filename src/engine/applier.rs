@@ -14,6 +14,7 @@ use super::ledger::{ApplierTask, Ledger, StopCall};
 use super::locks::lock;
 use super::options::LeadershipOptions;
 use super::port::StreamPort;
+use super::proof::Clearance;
 use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
 use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TableDigest, TakeoverError, TakeoverErrorKind};
@@ -22,7 +23,7 @@ use crate::ring::trace::ApplyTrace;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
-use crate::wire::engine::DigestRound;
+use crate::wire::engine::{DigestRound, ProofStage};
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {
@@ -41,6 +42,17 @@ pub(crate) enum DueSave {
     Pinned(io::Result<PinnedView>),
     /// The caller runs `save`.
     Blocking,
+    /// It fails, because the trial of the cluster's first checkpoint has failed.
+    Refused,
+}
+
+/// The result of a load on trial.
+pub(crate) enum TrialEnd {
+    Passed,
+    /// The tables are not those that were saved, as the text says. The engine must not be used again.
+    Failed(String),
+    /// The load has failed for this reason, and must be repeated.
+    Again(String),
 }
 
 /// The tables of a checkpoint.
@@ -167,6 +179,12 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
+    /// Whether the engine keeps bookmarks.
+    #[cfg(feature = "client")]
+    pub(super) fn is_durable(&self) -> bool {
+        self.is_durable
+    }
+
     /// Whether the engine has a bookmark that the replica has not reached yet.
     #[cfg(feature = "client")]
     pub(crate) fn is_ahead(&self) -> bool {
@@ -185,11 +203,7 @@ impl<E: Engine> Applier<E> {
 
     /// Ends all use of the present tables, so that [`Applier::load`] may replace them.
     pub(crate) fn leave_tables(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
-        let mut ledger = lock(&state.ledger);
-        ledger.set_applied(None);
-        ledger.read.clear();
-        ledger.revoke(&state.streams);
-        drop(ledger);
+        lock(&state.ledger).leave_tables(&state.streams);
         self.stop_leading(state)
     }
 
@@ -219,13 +233,32 @@ impl<E: Engine> Applier<E> {
         Ok(())
     }
 
+    /// Replaces the tables by a checkpoint that was just saved from them. Empties them first, so that a table which
+    /// the checkpoint lacks does not simply stay.
+    pub(crate) fn load_on_trial(
+        &mut self,
+        tables: StoredTables<'_>,
+        epochs: &EpochState,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> TrialEnd {
+        match self.load(None, epochs, state).and_then(|()| self.load(Some(tables), epochs, state)) {
+            Ok(()) => TrialEnd::Passed,
+            Err(error) if lock(&state.ledger).proof.stage == ProofStage::Failed => TrialEnd::Failed(error.to_string()),
+            Err(error) => TrialEnd::Again(error.to_string()),
+        }
+    }
+
     /// Fails if the tables that were just loaded are not the tables that were saved.
     fn check_loaded(
         &mut self,
         saved: TableDigest,
         state: &TakeoverState<impl StreamPort>,
     ) -> Result<(), TakeoverError> {
-        let Some(loaded) = self.present_digest(state).filter(|loaded| loaded.contradicts(saved)) else { return Ok(()) };
+        let Some(loaded) = self.present_digest(state).filter(|it| it.version == saved.version) else { return Ok(()) };
+        lock(&state.ledger).proof.on_loaded(loaded == saved);
+        if loaded == saved {
+            return Ok(());
+        }
         Err(TakeoverErrorKind::Engine.error(format!(
             "the engine's tables have the digest {:016x} after `load`, but had {:016x} when they were saved: `save` or \
              `load` leaves something out, or `digest_tables` needs a mend and a new version",
@@ -488,7 +521,8 @@ impl<E: Engine> Applier<E> {
     }
 
     /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.
-    /// `prepare` asks the engine for a view.
+    /// `prepare` asks the engine for a view. If the engine is halted afterwards, the checkpoint must pass
+    /// [`Applier::load_on_trial`] before it counts.
     pub(crate) fn due_save(
         &mut self,
         now: Time,
@@ -496,25 +530,38 @@ impl<E: Engine> Applier<E> {
         mut prepare: impl FnMut(&mut E) -> io::Result<Option<PinnedView>>,
     ) -> Option<DueSave> {
         let mut ledger = lock(&state.ledger);
-        if !self.saves.is_due(now, &mut ledger) {
-            let must_ask = ledger.audit.take_first_question();
+        let clearance = self.saves.clear(now, &mut ledger);
+        let is_waiting = ledger.audit.before_save.is_some()
+            || matches!(ledger.proof.stage, ProofStage::Awaiting | ProofStage::Offering);
+        if is_waiting && clearance == Clearance::Wait && ledger.audit.take_first_question() {
             drop(ledger);
-            if must_ask && let Ok(None) = self.engine.digest_tables() {
+            if let Ok(None) = self.engine.digest_tables() {
                 lock(&state.ledger).audit.on_digest(DigestRound::default(), Ok(None));
             }
             return None;
         }
-        if ledger.has_blocking_save {
-            self.saves.begin(now, &mut ledger);
-            ledger.task = ApplierTask::Saving;
-            return Some(DueSave::Blocking);
-        }
-        drop(ledger);
-        let Some(view) = prepare(&mut self.engine).transpose() else {
-            lock(&state.ledger).has_blocking_save = true;
-            return self.due_save(now, state, prepare);
+        let due = match clearance {
+            Clearance::Wait => return None,
+            Clearance::Refuse => DueSave::Refused,
+            _ if ledger.has_blocking_save => {
+                ledger.task = ApplierTask::Saving;
+                DueSave::Blocking
+            }
+            _ => {
+                drop(ledger);
+                let Some(view) = prepare(&mut self.engine).transpose() else {
+                    lock(&state.ledger).has_blocking_save = true;
+                    return self.due_save(now, state, prepare);
+                };
+                ledger = lock(&state.ledger);
+                DueSave::Pinned(view)
+            }
         };
-        self.saves.begin(now, &mut lock(&state.ledger));
-        Some(DueSave::Pinned(view))
+        self.saves.begin(now, &mut ledger);
+        if clearance == Clearance::Trial {
+            ledger.proof.stage = ProofStage::Trying;
+            ledger.leave_tables(&state.streams);
+        }
+        Some(due)
     }
 }

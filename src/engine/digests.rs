@@ -94,9 +94,9 @@ impl TableAudit {
         now >= until || (is_compared || is_needless) && self.unstored().is_none()
     }
 
-    /// Returns true once if a checkpoint waits, and nobody knows yet whether the engine supplies digests.
+    /// Returns true once, unless it is known whether the engine supplies digests.
     pub(super) fn take_first_question(&mut self) -> bool {
-        self.before_save.is_some() && !core::mem::replace(&mut self.was_asked, true)
+        !core::mem::replace(&mut self.was_asked, true)
     }
 
     fn adopt(&mut self, round: DigestRound) {

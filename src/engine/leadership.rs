@@ -181,6 +181,7 @@ impl Leadership {
                 let answer: LeaseAnswer = padded(records.into());
                 ledger.note_answer(&answer);
                 ledger.audit.on_answer(now, &self.options, &answer);
+                ledger.proof.on_survey(answer.proofs);
             }
             Reply::Stream { status, .. } => {
                 ledger.note_watermark(status.watermark);

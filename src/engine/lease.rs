@@ -141,7 +141,12 @@ impl Lease {
             pace: PaceReport { progress: self.progress(ledger, &state.progress), slow_spares },
             resync: ledger.resync_receipt,
             figures: self.meter.measure(now, ledger, &state.progress, &state.latencies),
-            card: EngineCard { round: ledger.audit.round, digest: ledger.audit.own, address: ledger.address },
+            card: EngineCard {
+                round: ledger.audit.round,
+                digest: ledger.audit.own,
+                address: ledger.address,
+                proof: ledger.proof.stage as u64,
+            },
             level: ClusterLevel::Own as u64,
         };
     }

@@ -8,6 +8,7 @@ use super::digests::TableAudit;
 use super::fates::{FateBoard, TenureFates};
 use super::news::{LedgerNews, LedgerView};
 use super::port::StreamPort;
+use super::proof::SaveProof;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
 use crate::types::{ClusterLevel, Epoch, Index, NodeId, ShardId, Stamp, Time};
@@ -65,6 +66,7 @@ pub(crate) struct Ledger {
     /// The duration of the last checkpoint that has succeeded.
     pub(crate) save_took: Option<Duration>,
     pub(crate) audit: TableAudit,
+    pub(crate) proof: SaveProof,
     pub(crate) resync_order: ResyncOrder,
     pub(crate) resync_receipt: ResyncReceipt,
     pub(crate) address: AdvertisedAddress,
@@ -134,6 +136,13 @@ impl Ledger {
         self.decide(epoch, |tenure| tenure.last_submitted = Some(streams.clock()));
     }
 
+    /// Lets nobody lead with the tables or read them, until the applier has reached a stamp again.
+    pub(super) fn leave_tables(&mut self, streams: &SubmitPath<impl StreamPort>) {
+        self.set_applied(None);
+        self.read.clear();
+        self.revoke(streams);
+    }
+
     /// Notes that `start_leading` has returned.
     pub(crate) fn announce(&mut self, epoch: Epoch) {
         self.announced = Some(epoch);
@@ -190,6 +199,7 @@ impl Ledger {
     pub(crate) fn forget_node(&mut self) {
         self.reads.on_detached();
         self.note_answer(&LeaseAnswer::default());
+        self.proof.survey = None;
         self.caught_up_until = Time(0);
         self.resync_receipt = ResyncReceipt::default();
         self.begun_request = 0;

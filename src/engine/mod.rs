@@ -30,6 +30,7 @@
 // applier.rs     the order of the callbacks
 // origins.rs     the choice between durable tables, checkpoints and the whole log
 // saves.rs       the time for a checkpoint, also after a failure
+// proof.rs       the trial of a cluster's first checkpoint
 // digests.rs     the comparison of the engines' tables
 // resync.rs      an operator's replacement of the tables
 // figures.rs     the figures for operators; `latency.rs` samples the time until a record is safe
@@ -40,16 +41,19 @@
 // locks.rs       locks that outlast a panic
 // fates.rs       the fate of each record, the lead and the applied stamp, for readers without a lock
 // news.rs        the changes of the ledger that the program waits for
+// check/         the test of an engine's functions without nodes
 // shell/         rings, threads, files and the clock
 //
-// Only `shell` does I/O. The simulator runs all other parts. A *tenure* is the time in which an engine leads: it
-// spans one epoch.
+// Only `shell` and `check` do I/O. The simulator runs all other parts. A *tenure* is the time in which an engine leads:
+// it spans one epoch.
 
 pub(crate) mod applier;
 mod batch;
 mod brake;
 pub(crate) mod buffer;
 pub(crate) mod bundles;
+#[cfg(feature = "client")]
+pub(crate) mod check;
 mod digests;
 mod error;
 pub(crate) mod fates;
@@ -64,6 +68,7 @@ pub(crate) mod news;
 pub(crate) mod options;
 pub(crate) mod origins;
 pub(crate) mod port;
+pub(crate) mod proof;
 pub(crate) mod reads;
 pub(crate) mod resync;
 pub(crate) mod saves;
@@ -84,6 +89,8 @@ use std::io;
 use std::path::Path;
 
 pub use self::batch::SafeBatch;
+#[cfg(feature = "client")]
+pub use self::check::{CheckFailure, CheckOptions, EngineRule, check_engine};
 pub use self::error::{TakeoverError, TakeoverErrorKind};
 #[cfg(feature = "node")]
 pub(crate) use self::shell::NodeTarget;
@@ -166,7 +173,8 @@ pub trait Engine: Send + 'static {
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
     /// engine lacks, or for `plimsoll resync`, but never while the engine leads. After an error, it may be repeated
-    /// with an earlier checkpoint or with empty tables, and must discard whatever the failed call has loaded.
+    /// with an earlier checkpoint or with empty tables, and must discard whatever the failed call has loaded. One
+    /// follower with digests loads empty tables and then a new cluster's first checkpoint, before that counts.
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         match directory {
             None => Ok(()),

@@ -11,10 +11,12 @@ use core::time::Duration;
 
 use super::ledger::Ledger;
 use super::options::LeadershipOptions;
+use super::proof::{Clearance, SaveWish, TrialTurns};
 use super::turns::SaveTurns;
-use crate::limits::CHECKPOINT_FROM_PERMILLE;
+use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
 use crate::types::{Index, NodeId, Time};
 use crate::wire::client::SaveProblem;
+use crate::wire::engine::ProofStage;
 
 /// The pause after a checkpoint, in looks at the use of the log. The node needs time to notice the checkpoint, and the
 /// takeover needs time to see the space that it has freed.
@@ -43,6 +45,7 @@ pub(crate) struct SaveSchedule {
     node: NodeId,
     pause: Duration,
     turns: SaveTurns,
+    trials: TrialTurns,
     /// The entries that the last checkpoint covers. Empty if that checkpoint has failed or is lost.
     saved: Vec<Index>,
     /// Whether the node lacked a checkpoint at the last look.
@@ -76,6 +79,7 @@ impl SaveSchedule {
             node: options.node,
             pause: CHECKPOINT_PAUSES * options.long_pause(),
             turns: SaveTurns::new(options),
+            trials: TrialTurns::new(options),
             saved: Vec::new(),
             was_lost: false,
             was_wanted: false,
@@ -87,13 +91,21 @@ impl SaveSchedule {
         }
     }
 
-    /// Returns whether an attempt must begin now. Call it repeatedly while no attempt runs.
-    pub(super) fn is_due(&mut self, now: Time, ledger: &mut Ledger) -> bool {
-        if self.is_wanted(now, ledger) {
-            return ledger.audit.clears_save(now, COMPARISON_PAUSES * self.pause);
+    /// Returns the attempt that must begin now. Call it repeatedly while no attempt runs.
+    pub(super) fn clear(&mut self, now: Time, ledger: &mut Ledger) -> Clearance {
+        let is_requested = ledger.wants_checkpoint || open_request(ledger).is_some();
+        let wish = SaveWish {
+            is_wanted: self.is_wanted(now, ledger),
+            is_urgent: is_requested || ledger.log_used_permille >= CHECKPOINT_OVERDUE_PERMILLE,
+            is_possible: now >= self.next_at && has_usable_tables(ledger) && !ledger.is_stopping,
+        };
+        let clearance = self.trials.clear(now, wish, ledger);
+        if matches!(clearance, Clearance::Wait | Clearance::Refuse) {
+            ledger.audit.before_save = None;
+        } else if !ledger.audit.clears_save(now, COMPARISON_PAUSES * self.pause) {
+            return Clearance::Wait;
         }
-        ledger.audit.before_save = None;
-        false
+        clearance
     }
 
     fn is_wanted(&mut self, now: Time, ledger: &mut Ledger) -> bool {
@@ -135,6 +147,9 @@ impl SaveSchedule {
 
     /// Notes the end of the attempt.
     pub(crate) fn end(&mut self, now: Time, end: SaveEnd, ledger: &mut Ledger) {
+        if ledger.proof.stage == ProofStage::Trying {
+            ledger.proof.stage = ProofStage::Able;
+        }
         let report = &mut ledger.save_report;
         let mut pause = self.pause;
         match end {

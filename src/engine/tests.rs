@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use super::ledger::Ledger;
 use super::options::LeadershipOptions;
+use super::proof::Clearance::{Save, Wait};
 use super::reads::ReadRounds;
 use super::saves::{SaveEnd, SaveSchedule};
 use crate::types::{Index, NodeId, ShardId, Stamp, Time};
@@ -51,7 +52,7 @@ fn pauses_grow_with_failures_and_with_their_duration() {
         schedule.begin(at(now), &mut ledger);
         schedule.end(at(now + took), FAILED, &mut ledger);
         now += took + pause;
-        assert!(!schedule.is_due(at(now - 1), &mut ledger) && schedule.is_due(at(now), &mut ledger), "{pause}");
+        assert_eq!([now - 1, now].map(|now| schedule.clear(at(now), &mut ledger)), [Wait, Save], "{pause}");
     }
 }
 
@@ -59,10 +60,10 @@ fn pauses_grow_with_failures_and_with_their_duration() {
 fn idle_engine_saves_once_for_a_lost_checkpoint() {
     let (mut schedule, mut ledger) = idle_engine();
     ledger.advice = SaveAdvice::new(true, 0, Stamp::ZERO);
-    for is_due in [true, false] {
+    for clearance in [Save, Wait] {
         schedule.begin(at(0), &mut ledger);
         schedule.end(at(0), SaveEnd::Saved, &mut ledger);
-        assert_eq!(schedule.is_due(at(1000), &mut ledger), is_due);
+        assert_eq!(schedule.clear(at(1000), &mut ledger), clearance);
     }
 }
 

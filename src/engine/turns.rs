@@ -15,7 +15,7 @@ use crate::types::{NodeId, Stamp, Time};
 const OUT_OF_TURN_PERMILLE: u16 = 600;
 
 /// Renewals of the leases after which all engines know that an engine waits for its turn.
-const NOTICE_RENEWALS: u32 = 3;
+pub(super) const NOTICE_RENEWALS: u32 = 3;
 
 /// An engine's place among the engines that save.
 #[derive(Debug)]

@@ -91,6 +91,7 @@ const TEXTS: &[(Status, &CStr)] = &[
     (Status::DiskFailed, c"a lane's disk has failed, and the node has stopped"),
     (Status::NoStreams, c"engine.streams is off in the node's configuration"),
     (Status::Checkpoint, c"a checkpoint cannot be written or read"),
+    (Status::CheckFailed, c"the engine has failed its check"),
     (Status::Corrupt, c"the node sent an invalid response: verify its log"),
     (Status::Panicked, c"a defect in Plimsoll was caught; close the handle"),
 ];

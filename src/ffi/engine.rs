@@ -194,6 +194,8 @@ pub(super) struct ForeignEngine {
     takeover: usize,
     /// Room for the longest batch. Its records are valid only during `apply_batch`.
     batch: Vec<SafeRecord>,
+    /// Frees the context, if the library owns it.
+    close: Option<unsafe extern "C" fn(*mut c_void)>,
 }
 
 // SAFETY: the caller of `plimsoll_takeover_start` allows calls from another thread.
@@ -218,7 +220,7 @@ unsafe impl Send for ForeignView {}
 /// # Safety
 /// `error` is null or a NUL-terminated string.
 #[inline]
-unsafe fn result_of(error: *const c_char) -> io::Result<()> {
+pub(super) unsafe fn result_of(error: *const c_char) -> io::Result<()> {
     if error.is_null() {
         return Ok(());
     }
@@ -254,7 +256,20 @@ impl Drop for ForeignView {
 impl ForeignEngine {
     pub(super) fn new(callbacks: EngineCallbacks, extras: EngineExtras, takeover: usize, batch_records: usize) -> Self {
         let batch = Vec::with_capacity(extras.apply_batch.map_or(0, |_| batch_records));
-        ForeignEngine { callbacks, extras, takeover, batch }
+        ForeignEngine { callbacks, extras, takeover, batch, close: None }
+    }
+
+    /// Returns an engine without a takeover, which passes its context to `close` when it is dropped.
+    pub(super) fn owning(
+        callbacks: EngineCallbacks,
+        extras: EngineExtras,
+        close: unsafe extern "C" fn(*mut c_void),
+    ) -> Self {
+        ForeignEngine { callbacks, extras, takeover: 0, batch: Vec::new(), close: Some(close) }
+    }
+
+    pub(super) fn context(&self) -> *mut c_void {
+        self.callbacks.context
     }
 
     /// Passes a batch to `apply_batch`. Returns false if the engine has declined it.
@@ -281,6 +296,15 @@ impl ForeignEngine {
         }
         let directory = CString::new(directory.as_os_str().as_bytes())?;
         self.call(callback, directory.as_ptr())
+    }
+}
+
+impl Drop for ForeignEngine {
+    fn drop(&mut self) {
+        if let Some(close) = self.close {
+            // SAFETY: the engine has passed this function for this context, which nothing uses afterwards.
+            unsafe { close(self.callbacks.context) };
+        }
     }
 }
 

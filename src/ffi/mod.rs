@@ -13,6 +13,7 @@
 
 mod barrier;
 mod call_error;
+mod check;
 mod checkpoint;
 mod client;
 mod engine;
@@ -43,6 +44,7 @@ mod waker;
 mod watch;
 mod writer;
 
+pub use self::check::{EngineCheck, plimsoll_check_engine};
 pub use self::checkpoint::{plimsoll_checkpoint_begin, plimsoll_checkpoint_save, plimsoll_replica_resume};
 pub use self::client::{
     ClientHandle, TlsFiles, plimsoll_client_append, plimsoll_client_close, plimsoll_client_connect,

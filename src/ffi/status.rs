@@ -118,6 +118,8 @@ pub enum Status {
 
     /// A checkpoint cannot be written or read.
     Checkpoint = -53,
+    /// plimsoll_check_engine has found a broken rule.
+    CheckFailed = -54,
 
     /// The node sent an invalid response: verify its log. A poll also returns this for a damaged entry. A later poll
     /// succeeds once the node has repaired that entry.

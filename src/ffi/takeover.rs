@@ -175,7 +175,7 @@ impl TakeoverHandle {
 ///
 /// # Safety
 /// The pointer is null, or points to as many bytes as the structure's first field says.
-unsafe fn sized<T: Copy + Default>(structure: *const T, name: &str) -> Result<T, CallError> {
+pub(super) unsafe fn sized<T: Copy + Default>(structure: *const T, name: &str) -> Result<T, CallError> {
     // SAFETY: the caller keeps this function's contract.
     unsafe { sized_since(structure, name, size_of::<T>()) }
 }
@@ -287,39 +287,53 @@ pub unsafe extern "C" fn plimsoll_takeover_start_with(
     engine: *const EngineCallbacks,
     extras: *const EngineExtras,
 ) -> Status {
-    const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it, or `apply_batch` of its extras";
-    const NO_SAVE: &str = "the callback `save` or `load` of plimsoll_engine is null; set both, or set no_checkpoints";
-    const NO_WRITE: &str = "plimsoll_engine_extras has `prepare_save` without `write_view`; set both, or neither";
-    const NO_STORE: &str = "plimsoll_engine_extras has `last_bookmark` without `store_bookmark`; set both, or neither";
     ffi_call(|| {
         // SAFETY: the caller passes valid pointers or null.
-        let (handle, callbacks) = unsafe { (reference(takeover)?, sized(engine, "plimsoll_engine")?) };
-        let extras = if extras.is_null() {
-            EngineExtras::default()
-        } else {
-            // SAFETY: as above.
-            unsafe {
-                sized_since(extras, "plimsoll_engine_extras", core::mem::offset_of!(EngineExtras, prepare_save_in))?
-            }
-        };
-        if callbacks.apply.is_none() && extras.apply_batch.is_none() {
-            return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
-        }
-        let saves = callbacks.save.is_some() || extras.prepares_saves();
-        if handle.has_checkpoints && (!saves || callbacks.load.is_none()) {
-            return Err(CallError::with_static(Status::NullArgument, NO_SAVE));
-        }
-        if extras.prepares_saves() && extras.write_view.is_none() {
-            return Err(CallError::with_static(Status::NullArgument, NO_WRITE));
-        }
-        if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
-            return Err(CallError::with_static(Status::NullArgument, NO_STORE));
-        }
+        let handle = unsafe { reference(takeover)? };
+        // SAFETY: as above.
+        let (callbacks, extras) = unsafe { checked_callbacks(engine, extras, handle.has_checkpoints)? };
         // The C++ class sets both callbacks, whichever functions an engine overrides.
         let may_lack_save = callbacks.save.is_some() && extras.prepares_saves();
         let engine = ForeignEngine::new(callbacks, extras, handle.address(), handle.batch_records);
         Ok(handle.takeover.start_engine(engine, may_lack_save)?)
     })
+}
+
+/// Copies an engine's callbacks, and fails unless it has all that it needs.
+///
+/// # Safety
+/// Each pointer is null, or points to its structure.
+pub(super) unsafe fn checked_callbacks(
+    engine: *const EngineCallbacks,
+    extras: *const EngineExtras,
+    has_checkpoints: bool,
+) -> Result<(EngineCallbacks, EngineExtras), CallError> {
+    const NO_APPLY: &str = "the callback `apply` of plimsoll_engine is null; set it, or `apply_batch` of its extras";
+    const NO_SAVE: &str = "the callback `save` or `load` of plimsoll_engine is null; set both, or set no_checkpoints";
+    const NO_WRITE: &str = "plimsoll_engine_extras has `prepare_save` without `write_view`; set both, or neither";
+    const NO_STORE: &str = "plimsoll_engine_extras has `last_bookmark` without `store_bookmark`; set both, or neither";
+    // SAFETY: the caller keeps this function's contract.
+    let callbacks = unsafe { sized(engine, "plimsoll_engine")? };
+    let extras = if extras.is_null() {
+        EngineExtras::default()
+    } else {
+        // SAFETY: as above.
+        unsafe { sized_since(extras, "plimsoll_engine_extras", core::mem::offset_of!(EngineExtras, prepare_save_in))? }
+    };
+    if callbacks.apply.is_none() && extras.apply_batch.is_none() {
+        return Err(CallError::with_static(Status::NullArgument, NO_APPLY));
+    }
+    let saves = callbacks.save.is_some() || extras.prepares_saves();
+    if has_checkpoints && (!saves || callbacks.load.is_none()) {
+        return Err(CallError::with_static(Status::NullArgument, NO_SAVE));
+    }
+    if extras.prepares_saves() && extras.write_view.is_none() {
+        return Err(CallError::with_static(Status::NullArgument, NO_WRITE));
+    }
+    if extras.last_bookmark.is_some() && extras.store_bookmark.is_none() {
+        return Err(CallError::with_static(Status::NullArgument, NO_STORE));
+    }
+    Ok((callbacks, extras))
 }
 
 /// Copies and submits a record of 1 byte to 64 MiB, and writes its stamp. Stamps follow the order of the submits over

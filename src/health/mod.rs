@@ -179,6 +179,8 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::EngineRefused, evidence.select(|witness| witness.has(Symptom::EngineRefused)));
     verdict.blame(Problem::TablesDiffer, evidence.select(|witness| witness.has(Symptom::TablesDiffer)));
     verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
+    verdict.blame(Problem::CheckpointIncomplete, evidence.select(|witness| witness.has(Symptom::LoadDiffers)));
+    verdict.blame(Problem::CheckpointOnTrial, evidence.select(|witness| witness.has(Symptom::TriesCheckpoint)));
     verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));
     verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
     let needs_engine = |witness: &&Witness| witness.has(Symptom::HasTakeover) || witness.has(Symptom::AwaitsTakeover);

@@ -11,6 +11,7 @@ pub(crate) mod flock;
 pub(crate) mod fork;
 #[cfg(feature = "node")]
 pub(crate) mod heap;
+pub(crate) mod kill;
 #[cfg(feature = "node")]
 pub(crate) mod pci;
 pub(crate) mod random;

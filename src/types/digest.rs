@@ -15,9 +15,4 @@ impl TableDigest {
     pub fn new(version: u32, value: u64) -> TableDigest {
         TableDigest { version, value }
     }
-
-    /// Returns whether the two digests prove that their tables differ.
-    pub(crate) fn contradicts(self, other: TableDigest) -> bool {
-        self.version == other.version && self.value != other.value
-    }
 }

@@ -16,6 +16,7 @@ pub(crate) struct EngineHints {
     saves: AtomicBool,
     has_peer_checkpoint: AtomicBool,
     has_diverged: AtomicBool,
+    diverged_peers: AtomicU64,
     /// The [`TableStanding`] on the node's disk.
     mark: AtomicU32,
     /// Whether an operator has chosen this node as the source of a resync.
@@ -83,6 +84,7 @@ pub(crate) struct PublishedHints {
     pub(crate) saves: bool,
     /// The tables of this node's engine have diverged.
     pub(crate) has_diverged: bool,
+    pub(crate) diverged_peers: NodeSet,
 }
 
 impl EngineHints {
@@ -94,6 +96,12 @@ impl EngineHints {
         self.wants_copy.store(hints.wants_copy, Ordering::Relaxed);
         self.saves.store(hints.saves, Ordering::Relaxed);
         self.has_diverged.store(hints.has_diverged, Ordering::Relaxed);
+        self.diverged_peers.store(hints.diverged_peers.0, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "node")]
+    pub(crate) fn diverged_peers(&self) -> NodeSet {
+        NodeSet(self.diverged_peers.load(Ordering::Relaxed))
     }
 
     #[inline]

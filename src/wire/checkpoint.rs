@@ -1,5 +1,5 @@
 //! Transfer of a checkpoint between two nodes, over a connection of its own. The receiver requests pieces of files,
-//! and the replies come in the same order. All pieces of a connection belong to the same checkpoint, the sender's newest one.
+//! and the replies come in the same order. All pieces of a connection belong to the sender's newest checkpoint.
 //!
 //! ```text
 //! request   0 offset      u64  in the file

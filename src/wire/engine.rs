@@ -17,6 +17,7 @@
 
 mod digests;
 mod figures;
+mod proof;
 
 use bytemuck::{Pod, Zeroable};
 
@@ -24,6 +25,7 @@ pub(crate) use self::digests::{DigestRound, DigestTally, RoundDigest};
 #[cfg(feature = "client")]
 pub(crate) use self::figures::ADDRESS_BYTES_MAX;
 pub(crate) use self::figures::{AdvertisedAddress, EngineDetails, EngineFigures, ReportedTime, UnfinishedApply};
+pub(crate) use self::proof::{ProofStage, ProofSurvey};
 use super::DecodeError;
 use super::frame::{self, FrameKind, check_position};
 use crate::types::{Epoch, Index, NodeId, NodeSet, ShardId, SharedBytes, Stamp, Term, Timestamp, crc32c};
@@ -88,6 +90,8 @@ pub(crate) struct EngineCard {
     pub(crate) round: DigestRound,
     pub(crate) digest: RoundDigest,
     pub(crate) address: AdvertisedAddress,
+    /// The number of its [`ProofStage`].
+    pub(crate) proof: u64,
 }
 
 /// Returns the bytes of a structure without its last words of zeros.

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod bundles;
+mod check;
 mod checkpoints;
 mod child;
 mod embedded;

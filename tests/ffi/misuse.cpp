@@ -170,6 +170,7 @@ void null_pointers_are_rejected() {
     RETURNS(null, plimsoll_stream_connect("nowhere", nullptr, &stream));
     RETURNS(null, plimsoll_stream_connect("nowhere", &options, nullptr));
     RETURNS(null, plimsoll_stream_reattach(nullptr));
+    RETURNS(null, plimsoll_check_engine(nullptr));
     RETURNS(null, plimsoll_reserve(nullptr, 1, &bytes));
     RETURNS(null, plimsoll_publish(nullptr, 0, 0, 0, 1));
     RETURNS(null, plimsoll_abandon(nullptr));

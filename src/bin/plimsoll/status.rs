@@ -142,7 +142,7 @@ fn engine_as_json(engine: &EngineActivity) -> serde_json::Value {
         "node": engine.node.0, "state": engine.state.name(), "has_diverged": engine.has_diverged,
         "is_refused": engine.is_refused, "address": engine.address, "transactions_per_s": engine.transactions_per_s,
         "safe_p50_s": p50, "safe_p99_s": p99, "safe_p999_s": p999, "lag_s": seconds(engine.lag),
-        "checkpoint_age_s": seconds(engine.checkpoint_age),
+        "checkpoint_age_s": seconds(engine.checkpoint_age), "are_checkpoints_checked": engine.are_checkpoints_checked,
         "checkpoint_duration_s": seconds(engine.checkpoint_duration),
         "comparison_age_s": seconds(engine.compared_ago),
     })
@@ -165,6 +165,9 @@ fn engine_table(engines: &[EngineActivity]) -> String {
             table += &format!(" {:>10}", cell.as_deref().unwrap_or("-"));
         }
         table += &format!("  {}", engine.address.as_deref().unwrap_or("-"));
+    }
+    if engines.iter().any(|it| it.checkpoint_age.is_some()) && !engines.iter().any(|it| it.are_checkpoints_checked) {
+        table += "\nThe checkpoints are unchecked: no running engine has compared a digest after `load`.";
     }
     table
 }

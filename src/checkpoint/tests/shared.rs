@@ -15,7 +15,7 @@ impl TestStore {
     /// Saves links to these files, and a file `tables` of its own.
     fn save_links(&self, tables: &[&Path]) -> io::Result<Checkpoint> {
         let mut writer = self.0.begin(ClusterId(7), vec![Index(1)]).unwrap();
-        writer.use_version_2(None);
+        writer.use_version_2(None, None);
         fs::write(writer.path().join("tables"), "rows").unwrap();
         for table in tables {
             fs::hard_link(table, writer.path().join(table.file_name().unwrap())).unwrap();
@@ -38,6 +38,10 @@ fn stored_checkpoint_of_version_2_opens() {
     assert_eq!(
         (&manifest.covered[..], manifest.digest),
         (&[Index(4711), Index(0)][..], Some(TableDigest::new(3, 0xc0ff_ee00)))
+    );
+    assert_eq!(
+        manifest.author,
+        Some(CheckpointAuthor { history: 0xc0_ffee_00c0_ffee, node: crate::NodeId(2), is_checked: true })
     );
     assert_eq!(Vec::from_iter(manifest.files.iter().map(|file| file.is_linked)), [true, false]);
     assert_eq!(manifest.encode(), fs::read_to_string(path.join(MANIFEST)).unwrap());

@@ -83,6 +83,7 @@ impl<E: Engine> ApplyThread<'_, E> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
         self.note_history();
+        self.saver.trial.restore(shared, &self.replica);
         if !self.find_bookmark()? {
             return Ok(());
         }
@@ -124,11 +125,13 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(())
     }
 
-    /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node knows its history.
-    /// Returns false if the takeover stops meanwhile.
+    /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node has told its history,
+    /// if the bookmark or a checkpoint must be held against that. Returns false if the takeover stops meanwhile.
     fn find_bookmark(&mut self) -> Result<bool, TakeoverError> {
-        let Some(bookmark) = self.applier.ask_bookmark()? else { return Ok(true) };
-        while self.history == 0 {
+        let bookmark = self.applier.ask_bookmark()?;
+        let checkpoints = self.replica.checkpoints().and_then(|store| store.open_all()).unwrap_or_default();
+        let has_author = checkpoints.into_iter().flatten().any(|checkpoint| checkpoint.manifest().author.is_some());
+        while self.history == 0 && (bookmark.is_some() || has_author) {
             if lock(&self.shared.state.ledger).is_stopping {
                 return Ok(false);
             }
@@ -139,6 +142,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             self.note_history();
             std::thread::sleep(HISTORY_PAUSE);
         }
+        let Some(bookmark) = bookmark else { return Ok(true) };
         self.applier.continue_from(bookmark, self.history)?;
         log_info(format_args!("the engine's tables hold the records up to {}", bookmark.stamp));
         Ok(true)
@@ -197,7 +201,13 @@ impl<E: Engine> ApplyThread<'_, E> {
             if shared.final_watermark.get().is_some_and(|last| shared.state.board.applied() >= *last) {
                 break;
             }
-            self.saver.step(&mut self.applier, &self.replica);
+            if self.saver.step(&mut self.applier, &self.replica) {
+                if shared.final_watermark.get().is_some() {
+                    break;
+                }
+                std::thread::sleep(IDLE_TIMEOUT);
+                continue;
+            }
             if self.is_divergence_due
                 && self.divergence.step(shared, self.saver.is_running(), &mut self.applier, &mut self.replica)?
             {

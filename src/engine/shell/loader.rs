@@ -7,6 +7,7 @@ use super::options::DEFERRED_BYTES_MAX;
 use crate::checkpoint::{Checkpoint, CheckpointStore, LentCheckpoint, Manifest};
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, StoredTables};
+use crate::engine::locks::lock;
 use crate::engine::origins::OriginChoice;
 use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::{Level, log};
@@ -65,7 +66,7 @@ impl Loader {
         self.refused.retain(|(manifest, _)| self.choice.may_reach(&manifest.covered));
         let store = shared.options.checkpoints.then(|| replica.checkpoints());
         let store = store.and_then(|store| self.check(None, store));
-        let checkpoints = store.as_ref().map_or_else(Vec::new, |store| self.list(store));
+        let checkpoints = store.as_ref().map_or_else(Vec::new, |store| self.list(store, replica.history()));
         let newest = checkpoints.first().map_or_else(Vec::new, |(newest, _)| newest.manifest().covered.clone());
         let mut origins: Vec<_> = checkpoints.into_iter().map(|(found, replay)| (Some(found), replay)).collect();
         origins.extend(self.choice.may_reach(&[]).then(|| (None, ReplayQueue::new(0))));
@@ -100,6 +101,9 @@ impl Loader {
             if !keeps_tables {
                 log(Level::Info, format_args!("the engine has loaded {}", checkpoint.path().display()));
             }
+            if checkpoint.manifest().author.is_some_and(|author| author.is_checked) {
+                lock(&shared.state.ledger).proof.adopt();
+            }
             self.choice.on_chosen(&checkpoint.manifest().covered, &newest, !self.refused.is_empty());
             replica.continue_after(&checkpoint, replay);
             return Ok(FoundOrigin::Checkpoint);
@@ -114,12 +118,14 @@ impl Loader {
     }
 
     /// Returns the checkpoints that the log may reach, from the newest on, each with the state of its streams.
-    fn list(&mut self, store: &CheckpointStore) -> Vec<(Checkpoint, ReplayQueue)> {
+    /// Leaves out those of another history, which the node is about to set aside.
+    fn list(&mut self, store: &CheckpointStore, history: u64) -> Vec<(Checkpoint, ReplayQueue)> {
         let mut found = Vec::new();
         for (age, opened) in self.check(None, store.open_all()).into_iter().flatten().enumerate() {
             // The node replaces only its newest checkpoint, so the engine must not wait for an older checkpoint.
             if (age == 0 || opened.is_ok())
                 && let Some(checkpoint) = self.check(Some(store), opened)
+                && checkpoint.manifest().author.is_none_or(|author| author.history == history)
                 && self.choice.may_reach(&checkpoint.manifest().covered)
                 && let Some(replay) = self.check(Some(store), checkpoint.read_verified_replica(DEFERRED_BYTES_MAX))
             {

@@ -20,6 +20,7 @@ mod sealer_thread;
 mod settings;
 mod signals;
 mod threads;
+mod trial;
 mod turnstile;
 mod waiters;
 mod watch;
@@ -125,6 +126,9 @@ impl Takeover {
         let mut ledger = lock(&shared.state.ledger);
         ledger.audit.restore(standing);
         ledger.save_report.takes_requests = shared.options.checkpoints;
+        if shared.options.checkpoints && shared.options.for_leadership().digest_every.is_some() {
+            ledger.proof.stage = crate::wire::engine::ProofStage::Able;
+        }
         drop(ledger);
         Ok(Takeover(ForkGuard::new(shared)))
     }

@@ -13,7 +13,8 @@ use rustix::io::Errno;
 
 use super::SharedTakeover;
 use super::retries::RetryLog;
-use crate::checkpoint::{CheckpointWriter, READ_ONLY_REMEDY, is_path_error};
+use super::trial::Trial;
+use crate::checkpoint::{CheckpointAuthor, CheckpointWriter, READ_ONLY_REMEDY, SealedCheckpoint, is_path_error};
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
 use crate::engine::lease::SAVE_TIMEOUTS;
@@ -25,20 +26,27 @@ use crate::engine::{Engine, PinnedView};
 use crate::logging::{Level, log, log_info};
 use crate::types::{ClusterLevel, Time};
 use crate::wire::client::SaveProblem;
+use crate::wire::engine::ProofStage;
 
 /// The length of the file that shows whether a filesystem has room.
 const PROBE_BYTES: usize = 256 << 10;
+
+/// The reason why an engine saves nothing after a failed trial.
+const FAILED_TRIAL: &str = "the cluster's first checkpoint has failed its trial, because `save` or `load` leaves \
+                            something out; restart at least two engines with a mended build, and then the others";
 
 /// The apply thread's part in checkpoints. Dropping it waits until the engine has written its pinned view.
 pub(super) struct Saver<'a> {
     shared: &'a SharedTakeover,
     running: Option<SavingThread>,
+    pub(super) trial: Trial,
     retries: RetryLog,
 }
 
 /// The thread that writes a pinned view, and makes a checkpoint durable.
 struct SavingThread {
-    thread: JoinHandle<SaveAttempt>,
+    /// Returns a checkpoint that awaits its trial, or else the end of the attempt.
+    thread: JoinHandle<Result<SealedCheckpoint, SaveAttempt>>,
     /// Disconnects when the thread runs no function of the engine any more.
     callbacks: Receiver<()>,
     directory: PathBuf,
@@ -121,15 +129,20 @@ fn prepare_view(
     view
 }
 
-fn make_durable(writer: CheckpointWriter, store: &Path) -> SaveAttempt {
+fn seal(writer: CheckpointWriter, store: &Path) -> Result<SealedCheckpoint, SaveAttempt> {
     if !writer.has_engine_file() && writer.check_strays().is_ok() {
         warn_of_no_file();
     }
-    let covered = writer.covered().to_vec();
-    match writer.save() {
+    writer.seal().map_err(|error| SaveAttempt::of_library(&error, store))
+}
+
+fn publish(sealed: SealedCheckpoint) -> SaveAttempt {
+    let covered = sealed.covered().to_vec();
+    let store = sealed.store().to_owned();
+    match sealed.publish() {
         Ok(newest) if newest.manifest().covered == covered => SaveAttempt(SaveEnd::Saved, String::new()),
         Ok(_) => SaveAttempt(SaveEnd::Overtaken, String::new()),
-        Err(error) => SaveAttempt::of_library(&error, store),
+        Err(error) => SaveAttempt::of_library(&error, &store),
     }
 }
 
@@ -139,6 +152,7 @@ impl SavingThread {
         writer: CheckpointWriter,
         view: Option<PinnedView>,
         store: &Path,
+        is_on_trial: bool,
     ) -> io::Result<SavingThread> {
         let (in_callback, callbacks) = channel();
         let store = store.to_owned();
@@ -148,10 +162,9 @@ impl SavingThread {
         let thread = shared.spawn("engine-save", move || {
             let written = view.map_or(Ok(()), |view| view.write(writer.path()));
             drop(in_callback);
-            match written {
-                Ok(()) => make_durable(writer, &store),
-                Err(error) => SaveAttempt::of_engine("pinned view", &error, &store),
-            }
+            written.map_err(|error| SaveAttempt::of_engine("pinned view", &error, &store))?;
+            let sealed = seal(writer, &store)?;
+            if is_on_trial { Ok(sealed) } else { Err(publish(sealed)) }
         });
         Ok(SavingThread {
             thread: thread.map_err(io::Error::other)?,
@@ -176,19 +189,34 @@ impl SavingThread {
 
 impl Saver<'_> {
     pub(super) fn new(shared: &SharedTakeover) -> Saver<'_> {
-        Saver { shared, running: None, retries: RetryLog::default() }
+        Saver { shared, running: None, trial: Trial::default(), retries: RetryLog::default() }
     }
 
-    /// Takes the result of the last checkpoint, and begins the next checkpoint if it is due.
-    pub(super) fn step<E: Engine>(&mut self, applier: &mut Applier<E>, replica: &Replica) {
+    /// Takes the result of the last checkpoint, and begins the next checkpoint if it is due. Returns whether a trial
+    /// has halted the engine.
+    pub(super) fn step(&mut self, applier: &mut Applier<impl Engine>, replica: &Replica) -> bool {
         let shared = self.shared;
-        self.collect(applier);
-        if !shared.options.checkpoints || self.running.is_some() || replica.has_ended() {
-            return;
+        if !shared.options.checkpoints {
+            return false;
         }
+        self.collect(applier);
+        if let Some(passed) = self.trial.step(shared, applier, replica) {
+            self.end(publish(passed), applier);
+        }
+        let ledger = lock(&shared.state.ledger);
+        let is_halted = ledger.proof.halts_engine();
+        let needs_trial = ledger.proof.needs_trial;
+        drop(ledger);
+        self.trial.store_failure(needs_trial, shared, replica);
+        is_halted || self.running.is_none() && !replica.has_ended() && self.begin_if_due(applier, replica)
+    }
+
+    /// Returns whether a trial has begun.
+    fn begin_if_due<E: Engine>(&mut self, applier: &mut Applier<E>, replica: &Replica) -> bool {
+        let shared = self.shared;
         let mut prepared = None;
         let prepare = |engine: &mut E| prepare_view(engine, replica, &mut prepared);
-        let Some(due) = applier.due_save(shared.now(), &shared.state, prepare) else { return };
+        let Some(due) = applier.due_save(shared.now(), &shared.state, prepare) else { return false };
         shared.leadership_waker.wake();
         // An engine whose `save` is a stub runs on a log that drops its oldest records.
         let begun =
@@ -204,6 +232,7 @@ impl Saver<'_> {
             Ok(running) => self.running = Some(running),
             Err(attempt) => self.end(attempt, applier),
         }
+        lock(&shared.state.ledger).proof.halts_engine()
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -247,7 +276,7 @@ impl Saver<'_> {
 
     #[cold]
     fn begin(
-        &self,
+        &mut self,
         due: DueSave,
         prepared: Option<io::Result<CheckpointWriter>>,
         applier: &mut Applier<impl Engine>,
@@ -256,32 +285,50 @@ impl Saver<'_> {
         // Without its node, the takeover knows no directory.
         let store = replica.checkpoints().map_err(|_| SaveAttempt(SaveEnd::Postponed, String::new()))?;
         let store = store.directory();
+        let view = match due {
+            DueSave::Pinned(view) => Some(view),
+            DueSave::Blocking => None,
+            DueSave::Refused => return Err(SaveAttempt(SaveEnd::Failed(SaveProblem::Engine), FAILED_TRIAL.to_owned())),
+        };
         let writer = prepared.unwrap_or_else(|| replica.checkpoint());
         let mut writer = writer.map_err(|error| SaveAttempt::of_library(&error, store))?;
-        let view = match due {
-            DueSave::Pinned(view) => {
-                Some(view.map_err(|error| SaveAttempt::of_engine("`prepare_save`", &error, store))?)
-            }
-            DueSave::Blocking => None,
-        };
-        let state = &self.shared.state;
-        let level = lock(&state.ledger).level;
-        if level == ClusterLevel::Own {
-            writer.use_version_2(applier.present_digest(state));
-        }
+        let view = view.transpose().map_err(|error| SaveAttempt::of_engine("`prepare_save`", &error, store))?;
+        let is_on_trial = self.add_evidence(&mut writer, applier);
         if view.is_none()
             && let Err(error) = applier.engine.save(writer.path())
         {
             applier.saves.declines = error.kind() == ErrorKind::Unsupported;
             return Err(SaveAttempt::of_engine("`save`", &error, store));
         }
-        SavingThread::start(self.shared, writer, view, store).map_err(|error| SaveAttempt::of_library(&error, store))
+        let started = SavingThread::start(self.shared, writer, view, store, is_on_trial);
+        started.map_err(|error| SaveAttempt::of_library(&error, store))
+    }
+
+    /// Lets the manifest name the author and the digest. Returns whether the checkpoint needs a trial.
+    fn add_evidence(&mut self, writer: &mut CheckpointWriter, applier: &mut Applier<impl Engine>) -> bool {
+        let state = &self.shared.state;
+        let ledger = lock(&state.ledger);
+        let has_level = ledger.level == ClusterLevel::Own;
+        let history = ledger.history;
+        let stage = ledger.proof.stage;
+        drop(ledger);
+        let is_on_trial = stage == ProofStage::Trying;
+        self.trial.digest = (has_level || is_on_trial).then(|| applier.present_digest(state)).flatten();
+        if has_level {
+            let is_checked = stage == ProofStage::Proved;
+            let author = CheckpointAuthor { history, node: self.shared.options.for_leadership().node, is_checked };
+            writer.use_version_2((history != 0).then_some(author), self.trial.digest);
+        }
+        is_on_trial && self.trial.digest.is_some()
     }
 
     #[inline]
     fn collect(&mut self, applier: &mut Applier<impl Engine>) {
         if let Some(ended) = self.running.take_if(|running| running.thread.is_finished()) {
-            self.end(ended.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), applier);
+            match ended.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+                Ok(sealed) => self.trial.checkpoint = Some(sealed),
+                Err(attempt) => self.end(attempt, applier),
+            }
         } else if self.running.as_mut().is_some_and(|running| running.has_stalled(self.shared)) {
             lock(&self.shared.state.ledger).save_report.problem = Some(SaveProblem::Engine);
             self.retries.report(format_args!(
@@ -339,6 +386,6 @@ mod tests {
         let directory = crate::support::temp_dir();
         let writer = CheckpointStore::new(directory.path().to_owned()).begin(ClusterId(7), Vec::new()).unwrap();
         std::fs::write(format!("{}tables", writer.path().display()), "rows").unwrap();
-        assert!(make_durable(writer, directory.path()).0 == SaveEnd::Failed(SaveProblem::Engine));
+        assert!(seal(writer, directory.path()).is_err_and(|it| it.0 == SaveEnd::Failed(SaveProblem::Engine)));
     }
 }

@@ -9,7 +9,10 @@ use crate::types::{NodeId, NodeSet, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::EngineHints;
 use crate::wire::client::{HealthReport, Symptom};
-use crate::wire::engine::{AdvertisedAddress, EngineState, EngineSurvey};
+use crate::wire::engine::{AdvertisedAddress, EngineState, EngineSurvey, ProofStage, ProofSurvey};
+
+/// The entry of shard 0 that the checkpoint of an import covers. It stands for no record.
+const IMPORTED: u64 = 1;
 
 impl<P: Platform> Context<P> {
     /// Returns the node's knowledge of the engines, if an engine needs to lead this shard.
@@ -34,6 +37,10 @@ impl<P: Platform> Context<P> {
         report.diverged = self.diverged_engines(registry);
         report.note(Symptom::TablesDiffer, self.own_note().is_disputed);
         report.note(Symptom::DigestFails, self.own_note().fails_digests);
+        let stage = ProofStage::from_number(self.engines.report.card.proof);
+        report.note(Symptom::LoadDiffers, matches!(stage, ProofStage::Failed | ProofStage::Refuted));
+        report.note(Symptom::TriesCheckpoint, stage == ProofStage::Trying);
+        report.note(Symptom::HasProof, stage == ProofStage::Proved);
         report.note(Symptom::ShardTaken, self.engines.lease.is_some_and(|lease| self.lacks_shard(&lease.terms)));
         report.note(Symptom::EngineHalted, self.engines.resync.order().number != 0);
         report.note(
@@ -62,6 +69,17 @@ impl<P: Platform> Context<P> {
         let leader = registry.leader().filter(|leader| serving.contains(*leader))?;
         let peer = self.engines.notes.iter().find(|it| it.peer == leader);
         Some((leader, peer.map_or(&self.engines.report.card, |peer| &peer.card).address))
+    }
+
+    /// Returns how far the members' engines are in proving their checkpoints. `keeps_records`: the log drops nothing
+    /// without a checkpoint, and the node has lost none.
+    pub(crate) fn survey_proofs(&self, members: NodeSet, keeps_records: bool) -> ProofSurvey {
+        let peers = self.engines.notes.iter().filter(|it| members.contains(it.peer));
+        let own = self.streams.as_ref().map(|streams| streams.table.saved(REGISTRY_SHARD).0);
+        let has_none = peers.clone().map(|it| it.checkpoint).chain(own).all(|covered| covered <= IMPORTED);
+        let stages =
+            peers.map(|it| (it.peer, it.card.proof)).chain([(self.options.node, self.engines.report.card.proof)]);
+        ProofSurvey::new(stages.map(|(node, stage)| (node, ProofStage::from_number(stage))), keeps_records && has_none)
     }
 
     /// Returns the states of all engines.

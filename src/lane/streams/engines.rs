@@ -223,6 +223,7 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), cx.survey_engines(&first.raft).eligible);
     let impaired = cx.engines_where(|note| note.has_impaired_lane);
+    let diverged_peers = cx.diverged_engines(&first.raft).without(cx.options.node);
     let guess = moves::guess_home(&first.raft, cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
     let checkpoint = streams.table.saved(REGISTRY_SHARD).0;
@@ -245,6 +246,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
         wants_copy: is_absent || note.wants_copy,
         saves: note.saves,
         has_diverged: note.has_diverged,
+        diverged_peers,
     };
     if core::mem::replace(&mut watch.published, hints) != hints {
         streams.table.hints.publish(hints);
@@ -321,6 +323,7 @@ impl Shard {
             address: address.unwrap_or_default(),
             record_bytes_max: cx.log.space().record_bytes_max(self.id).into(),
             level: cx.level.cluster as u64,
+            proofs: cx.survey_proofs(members.all(), !is_lost && !self.keeper.drops_oldest()),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Fetches a checkpoint from a peer. [`Transfer`] says which files are missing, and keeps those of an interrupted
-//! transfer.
+//! Fetches a checkpoint from a peer. [`CheckpointTransfer`] says which files are missing, and keeps those of an
+//! interrupted transfer.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fmt;
@@ -9,7 +9,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
-use crate::checkpoint::{AtPath as _, Checkpoint, CheckpointStore, FileChecksum, Manifest, Transfer, TransferEnd};
+use crate::checkpoint::{
+    AtPath as _, AuthorRule, Checkpoint, CheckpointStore, CheckpointTransfer, FileChecksum, Manifest, TransferEnd,
+};
 use crate::identity::Identity;
 use crate::limits::SHARDS_MAX;
 use crate::node::roster::Roster;
@@ -37,6 +39,7 @@ type PauseFn<'a> = &'a mut dyn FnMut(Duration) -> bool;
 pub(super) struct Fetcher {
     identity: Identity,
     peers: Vec<(NodeId, Address)>,
+    authors: AuthorRule,
     store: CheckpointStore,
     security: Option<SharedSecurity>,
     /// The tag and manifest of each peer's last checkpoint that arrived damaged, and the error. It is fetched once.
@@ -81,11 +84,20 @@ impl Fetcher {
         store: CheckpointStore,
         security: Option<SharedSecurity>,
     ) -> Fetcher {
-        Fetcher { identity, peers, store, security, damaged: BTreeMap::new(), distrusted: HashSet::new() }
+        Fetcher {
+            identity,
+            peers,
+            authors: AuthorRule::default(),
+            store,
+            security,
+            damaged: BTreeMap::new(),
+            distrusted: HashSet::new(),
+        }
     }
 
-    /// Takes the peers' present addresses. Known peers keep their order.
-    pub(super) fn update_peers(&mut self, roster: &Roster) {
+    /// Takes the peers' present addresses, and the rule for their checkpoints. Known peers keep their order.
+    pub(super) fn update_peers(&mut self, roster: &Roster, authors: AuthorRule) {
+        self.authors = authors;
         for (peer, address) in roster.client_addresses(self.identity.lane) {
             set_address(&mut self.peers, peer, address);
         }
@@ -176,6 +188,7 @@ impl Fetcher {
         let mut source = Source { socket: self.connect(peer, address)?, frame: Vec::new() };
         let text = source.manifest()?;
         let manifest = Manifest::decode(&text).map_err(invalid)?;
+        self.authors.check(&manifest).map_err(|why| invalid(format_args!("its checkpoint does not count: {why}")))?;
         let covers_all = match check(&manifest, identity, need) {
             Ok(covers_all) => covers_all,
             Err(why) => return Ok(Attempt::Useless(why)),
@@ -190,7 +203,8 @@ impl Fetcher {
         {
             return Err(invalid(error));
         }
-        let transfer = Transfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
+        let transfer =
+            CheckpointTransfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
         for (at, len_bytes, path) in transfer.missing() {
             if !source.fetch_file(at as u32 + 1, len_bytes, &path, pause)? {
                 return Ok(Attempt::Stopped);
@@ -278,7 +292,8 @@ impl Source {
     fn fetch_file(&mut self, number: u32, len_bytes: u64, path: &Path, pause: PauseFn<'_>) -> io::Result<bool> {
         let mut file = OpenOptions::new().create(true).append(true).open(path).at("create", path)?;
         let mut present = file.metadata().at("read", path)?.len();
-        let (mut asked, mut flushed) = (present, present);
+        let mut asked = present;
+        let mut flushed = present;
         while present < len_bytes {
             let begun = Instant::now();
             while asked < len_bytes.min(present + REQUESTS_IN_FLIGHT * PIECE_BYTES) {
@@ -348,7 +363,8 @@ mod tests {
         let certificates = Certificates(temp_dir());
         let peer = TcpListener::bind("127.0.0.1:0").unwrap();
         assert!(certificates.connect(&peer).is_err());
-        let (mut received, mut socket) = (Vec::new(), peer.accept().unwrap().0);
+        let mut received = Vec::new();
+        let mut socket = peer.accept().unwrap().0;
         let _ = socket.read_to_end(&mut received);
         assert!(!received.windows(4).any(|bytes| bytes == b"PLM1"), "the node has sent a plain frame");
     }

@@ -33,7 +33,7 @@ use super::store::founding::{SharedFounding, set_aside_foreign};
 use super::store::notes::BackupNote;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
-use crate::checkpoint::{Checkpoint, CheckpointStore, DamageReport, MANIFEST};
+use crate::checkpoint::{AuthorRule, Checkpoint, CheckpointStore, DamageReport, MANIFEST};
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
@@ -44,6 +44,7 @@ use crate::types::{Index, NodeId, ShardId};
 use crate::watermark::hints::OrderedFetch;
 use crate::watermark::need::CheckpointNeed;
 use crate::watermark::table::WatermarkTable;
+use crate::wire::attach::history_of;
 use crate::wire::client::{ResyncProblem, ResyncReceipt};
 use crate::wire::engine::ReportedTime;
 
@@ -83,6 +84,8 @@ struct Keeper {
     fetcher: Option<Fetcher>,
     /// The newest checkpoint that was reported to the lanes.
     reported: Option<PathBuf>,
+    /// The rule by which the authors of the checkpoints were last judged.
+    authors: AuthorRule,
     damage_reports: Receiver<DamageReport>,
     /// The newest checkpoint, if it is damaged.
     damaged: Option<PathBuf>,
@@ -119,6 +122,7 @@ impl CheckpointThreads {
             store: store.clone(),
             table: Arc::clone(&table),
             reported: None,
+            authors: AuthorRule::default(),
             damage_reports,
             damaged: None,
             next_fetch: Instant::now(),
@@ -234,8 +238,9 @@ impl Keeper {
         if let Err(error) = self.store.remove_unused() {
             self.report_problem(&format!("cannot delete old checkpoints: {error}"));
         }
-        let newest = match self.store.finished() {
-            Ok(mut finished) => finished.pop(),
+        let rule = AuthorRule { history: founding.map(history_of), diverged: self.table.hints.diverged_peers() };
+        let newest = match self.newest_of_right_author(rule) {
+            Ok(newest) => newest,
             Err(error) => return self.report_problem(&format!("cannot read the checkpoints: {error}")),
         };
         self.report_age_and_mark(newest.as_ref());
@@ -252,15 +257,41 @@ impl Keeper {
         {
             return self.report_problem(&error.to_string());
         }
+        // A later look judges it.
+        let author = checkpoint.as_ref().and_then(|checkpoint| checkpoint.manifest().author);
+        if author.is_some_and(|author| Some(author.history) != rule.history) {
+            return;
+        }
         let covered = |shard| checkpoint.as_ref().map_or(Index::ZERO, |checkpoint| checkpoint.covered(shard));
         self.table.set_saved((0..self.config.shards).map(ShardId).map(|shard| (shard, covered(shard))));
         self.table.fetch_lacks_space.store(false, Ordering::Relaxed);
         self.reported = newest;
+        if checkpoint.is_some()
+            && !self.table.has_lost_checkpoint()
+            && let Err(error) = self.store.remove_diverged()
+        {
+            self.report_problem(&format!("cannot delete old checkpoints: {error}"));
+        }
         if self.fetcher.is_some()
             && let Some(Err(error)) = checkpoint.map(|checkpoint| self.store.remove_fetched(&checkpoint))
         {
             self.report_problem(&format!("cannot delete an interrupted transfer: {error}"));
         }
+    }
+
+    /// Sets the checkpoints of wrong authors aside, and returns the newest of the others.
+    fn newest_of_right_author(&mut self, rule: AuthorRule) -> io::Result<Option<PathBuf>> {
+        let newest = self.store.finished()?.pop();
+        if rule == self.authors && (newest == self.reported || newest == self.damaged) {
+            return Ok(newest);
+        }
+        let moved = self.store.set_aside_by(rule)?;
+        for (path, why) in &moved {
+            log(Level::Warning, format_args!("checkpoints: set {} aside, because {why}", path.display()));
+        }
+        self.authors = rule;
+        // A checkpoint that has appeared meanwhile was not judged.
+        if moved.is_empty() { Ok(newest) } else { self.newest_of_right_author(rule) }
     }
 
     fn report_age_and_mark(&self, newest: Option<&PathBuf>) {
@@ -295,7 +326,7 @@ impl Keeper {
         let begun = Instant::now();
         self.next_fetch = begun + FETCH_INTERVAL;
         let Some(mut fetcher) = self.fetcher.take() else { return };
-        fetcher.update_peers(&self.roster);
+        fetcher.update_peers(&self.roster, self.authors);
         // A long transfer must not delay the report of a checkpoint that the engine saves meanwhile.
         let fetched = fetcher.fetch(&need, &mut |time| {
             self.look();
@@ -325,7 +356,7 @@ impl Keeper {
         let Some(OrderedFetch { number, source: Some(source) }) = order else { return };
         let Some(fetcher) = &mut self.fetcher else { return };
         self.ordered = number;
-        fetcher.update_peers(&self.roster);
+        fetcher.update_peers(&self.roster, self.authors);
         // A checkpoint that cannot be opened is not merged either.
         let mut own = self.store.newest().ok().flatten().map_or_else(Vec::new, |own| own.manifest().covered.clone());
         own.resize(self.config.shards as usize, Index::ZERO);

@@ -54,7 +54,7 @@ impl Disk {
     /// Saves a checkpoint of version 2. Each file has two pieces, which are filled with a byte.
     fn save_files(&self, covered: u64, files: &[(&str, u8)]) -> Checkpoint {
         let mut writer = self.0.begin(CLUSTER, vec![Index(covered)]).unwrap();
-        writer.use_version_2(None);
+        writer.use_version_2(None, None);
         for (name, byte) in files {
             fs::write(writer.path().join(name), vec![*byte; 2 * PIECE_BYTES_MAX]).unwrap();
         }

@@ -325,7 +325,7 @@ fn restore_checkpoint(from: &Path, config: &Config) -> Result<(), String> {
             io::copy(&mut File::open(from.join(&file.name))?, &mut copy)?;
             copy.sync_all()?;
         }
-        let manifest = checkpoint::Manifest { cluster: config.cluster_id(), ..manifest };
+        let manifest = checkpoint::Manifest { cluster: config.cluster_id(), author: None, ..manifest };
         checkpoint::write_manifest(&to, &manifest.encode())?;
         store.adopt(&to).map(drop)
     };

@@ -1,12 +1,14 @@
 //! The process of a simulated engine: the production takeover, with simulated threads.
 
+use std::path::Path;
+
 use super::TakeoverWorld;
 use super::checker::{EngineCall, RecordingEngine, SimTables};
 use super::connection::{EngineConnection, SimPort, request_number};
 use super::rack::rack_bundler;
 use super::replica::{SavedTables, SimReplica};
 use super::submitters::{SimSubmitters, draw_bundler};
-use crate::engine::applier::{Applier, DueSave, TakeoverState};
+use crate::engine::applier::{Applier, DueSave, StoredTables, TakeoverState, TrialEnd};
 use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::ledger::ApplierTask;
 use crate::engine::locks::lock;
@@ -22,6 +24,7 @@ use crate::engine::{Bookmark, SubmitFate, TableDigest};
 use crate::sim::environment::Environment;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
 use crate::wire::client::{Reply, Request, SaveProblem};
+use crate::wire::engine::ProofStage;
 
 /// The connections of a process: for submits, for the leadership, for the replica, and for an operator.
 pub(super) const CONNECTIONS: usize = 4;
@@ -43,6 +46,9 @@ const SAVE_TIMEOUTS_MAX: u64 = 12;
 struct UnfinishedSave {
     until_ns: u64,
     is_blocking: bool,
+    /// Whether the engine must load it first, and whether it has tried that before.
+    is_on_trial: bool,
+    has_left_tables: bool,
     covered: Vec<Index>,
     tables: SavedTables,
     is_wrong: bool,
@@ -118,6 +124,9 @@ impl EngineProcess {
         ledger.save_report.takes_requests = ledger.saves;
         ledger.audit.restore(world.flaws.mark_of(node));
         ledger.history = HISTORY;
+        if ledger.saves && options.digest_every.is_some() {
+            ledger.proof.stage = ProofStage::Able;
+        }
         ledger.wants_log_fates = env.random.chance(300_000);
         drop(ledger);
         let owned_ppm = *env.random.pick(&[0, 500_000, 1_000_000]);
@@ -300,9 +309,9 @@ impl EngineProcess {
 
     fn run_applier(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<(), String> {
         if let Some(save) = self.saving.take_if(|save| env.now_ns >= save.until_ns) {
-            self.finish_save(env, world, save);
+            self.finish_save(env, world, save)?;
         }
-        if self.saving.as_ref().is_some_and(|save| save.is_blocking) {
+        if self.saving.as_ref().is_some_and(|save| save.is_blocking || save.is_on_trial) {
             return Ok(());
         }
         self.state.count_step();
@@ -337,10 +346,19 @@ impl EngineProcess {
             && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state, crate::engine::Engine::prepare_save)
         {
             let is_wrong = world.flaws.check_save(self.node)?;
+            if matches!(due, DueSave::Refused) {
+                return Err("it refuses to save, although no trial has failed".to_owned());
+            }
+            let is_on_trial = lock(&self.state.ledger).proof.halts_engine();
+            if is_on_trial && self.tables.leading().is_some() {
+                return Err("it takes a trial while it leads".to_owned());
+            }
             let timeouts = if env.calm { 1 } else { SAVE_TIMEOUTS_MAX };
             self.saving = Some(UnfinishedSave {
                 until_ns: env.now_ns + env.random.skewed(1, timeouts * env.plan.election_ns),
                 is_blocking: matches!(due, DueSave::Blocking),
+                is_on_trial,
+                has_left_tables: false,
                 covered: self.replica.read.clone(),
                 tables: SavedTables::new(self.tables.applied, &self.replica.replay),
                 is_wrong,
@@ -362,11 +380,40 @@ impl EngineProcess {
         Ok(task != ResyncTask::None)
     }
 
-    fn finish_save(&mut self, env: &mut Environment, world: &mut TakeoverWorld, save: UnfinishedSave) {
+    /// Loads a checkpoint on trial. Returns whether it has passed.
+    fn load_on_trial(&mut self, env: &mut Environment, world: &mut TakeoverWorld) -> Result<bool, String> {
+        self.state.begin(ApplierTask::Loading);
+        self.applier.engine.refuses_load = fails(env, world);
+        let tables = StoredTables { directory: Path::new(""), digest: self.applier.engine.digest };
+        let end = self.applier.load_on_trial(tables, self.replica.replay.epochs(), &self.state);
+        self.applier.engine.refuses_load = false;
+        for call in self.applier.engine.calls.drain(..) {
+            world.checker.on_call(self.id, &mut self.tables, call)?;
+            world.stored[self.node] = (Bookmark::default(), 0);
+        }
+        match end {
+            TrialEnd::Passed => Ok(true),
+            TrialEnd::Again(_) => Ok(false),
+            TrialEnd::Failed(why) => Err(why),
+        }
+    }
+
+    fn finish_save(
+        &mut self,
+        env: &mut Environment,
+        world: &mut TakeoverWorld,
+        save: UnfinishedSave,
+    ) -> Result<(), String> {
+        let has_failed = fails(env, world) || world.without_checkpoints == Some(self.node);
+        if save.is_on_trial && (save.has_left_tables || !has_failed) && !self.load_on_trial(env, world)? {
+            self.saving =
+                Some(UnfinishedSave { until_ns: env.now_ns + env.plan.election_ns, has_left_tables: true, ..save });
+            return Ok(());
+        }
         if save.is_blocking {
             self.state.begin(ApplierTask::Applying);
         }
-        let end = if fails(env, world) || world.without_checkpoints == Some(self.node) {
+        let end = if has_failed {
             *env.random.pick(&[SaveEnd::Postponed, SaveEnd::Failed(SaveProblem::NoSpace)])
         } else if save.covered.iter().zip(&env.oracle.checkpoints[self.node]).all(|(own, newest)| own >= newest) {
             env.oracle.checkpoints[self.node].clone_from(&save.covered);
@@ -378,6 +425,7 @@ impl EngineProcess {
             SaveEnd::Overtaken
         };
         self.applier.saves.end(Time(env.now_ns), end, &mut lock(&self.state.ledger));
+        Ok(())
     }
 
     /// Continues from the best origin, if the log may reach any. The engine may refuse all origins but the last.

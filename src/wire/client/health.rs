@@ -117,6 +117,12 @@ pub(crate) enum Symptom {
     HasSoleOwner = 8,
     /// The log has records that are not released.
     HasRecords = 9,
+    /// The node's engine has loaded tables that had another digest when they were saved.
+    LoadDiffers = 10,
+    /// The node's engine is halted for the trial of the cluster's first checkpoint.
+    TriesCheckpoint = 11,
+    /// The node's engine knows of a load that has given the saved digest.
+    HasProof = 12,
 }
 
 impl From<SaveProblem> for Symptom {

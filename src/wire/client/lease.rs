@@ -17,7 +17,7 @@ use super::{LEASE, PaceReport, Reply, RequestRow, ResyncOrder, ResyncReceipt, Sa
 use crate::types::{ClusterLevel, Index, NodeSet};
 use crate::wire::DecodeError;
 use crate::wire::engine::{
-    AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey,
+    AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey, ProofSurvey,
 };
 
 /// The body of a lease, without its last zeros.
@@ -58,6 +58,7 @@ pub(crate) struct LeaseAnswer {
     pub(crate) record_bytes_max: u64,
     /// The cluster's level. 0 from a node of 0.1.3.
     pub(crate) level: u64,
+    pub(crate) proofs: ProofSurvey,
 }
 
 /// The terms on which an engine holds its lease.

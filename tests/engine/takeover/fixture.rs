@@ -53,6 +53,8 @@ pub(super) struct Observed {
     pub(super) format: u8,
     pub(super) apply_time: Duration,
     pub(super) loads: u32,
+    pub(super) fails_loads: bool,
+    pub(super) failed_loads: u32,
     /// Whether `load` removes its file from the checkpoint.
     pub(super) takes_files: bool,
     pub(super) postpones_saves: bool,
@@ -173,6 +175,10 @@ impl Engine for Counter {
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         self.0.lock().unwrap().is_trial_due = directory.is_none();
         let Some(directory) = directory else { return Ok(()) };
+        if self.0.lock().unwrap().fails_loads {
+            self.0.lock().unwrap().failed_loads += 1;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         if fs::read(directory.join("format")).is_ok_and(|format| format[0] > self.0.lock().unwrap().format) {
             return Err(io::Error::other("unknown format"));
         }

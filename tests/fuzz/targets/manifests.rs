@@ -49,7 +49,8 @@ fn checkpoint_samples() -> Vec<Vec<u8>> {
         is_linked: false,
     };
     let files = ["tables", "two words"].map(file).into();
-    let manifest = Manifest { cluster: ClusterId(7), covered: vec![Index(4711), Index(0)], digest: None, files };
+    let manifest =
+        Manifest { cluster: ClusterId(7), covered: vec![Index(4711), Index(0)], author: None, digest: None, files };
     vec![manifest.encode().into(), include_bytes!("../../formats/checkpoint-2/manifest").into()]
 }
 

@@ -33,6 +33,8 @@ pub struct EngineActivity {
     pub lag: Option<Duration>,
     /// The time since the node has saved or fetched its newest checkpoint.
     pub checkpoint_age: Option<Duration>,
+    /// Whether any engine has loaded a checkpoint, and found the digest with which it was saved.
+    pub are_checkpoints_checked: bool,
     /// The duration of the last checkpoint that the engine's process has saved.
     pub checkpoint_duration: Option<Duration>,
     /// The time since the engine's digest was last compared with another digest.
@@ -118,6 +120,7 @@ impl Overview {
             safe: figures.safe.map(ReportedTime::get),
             lag: figures.lag.get(),
             checkpoint_age: checkpoint_age.get(),
+            are_checkpoints_checked: report.has(Symptom::HasProof),
             checkpoint_duration: figures.save_took.get(),
             compared_ago: figures.compared_ago.get(),
         }

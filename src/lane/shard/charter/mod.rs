@@ -155,9 +155,13 @@ impl ShardKeeper {
         self.in_force().purpose.releases_by_itself()
     }
 
+    pub(crate) fn drops_oldest(&self) -> bool {
+        self.in_force().rule() == KeepRule::Oldest
+    }
+
     /// Returns whether the log drops the oldest records until a takeover has saved a checkpoint.
     pub(crate) fn awaits_first_save(&self) -> bool {
-        self.in_force().rule() == KeepRule::Oldest && !self.in_force().has_saved
+        self.drops_oldest() && !self.in_force().has_saved
     }
 
     pub(super) fn report(&self, facts: &KeepFacts, report: &mut HealthReport) {

@@ -1,0 +1,101 @@
+//! Loads a checkpoint that does not count yet into the engine that has saved it: see [`crate::engine::proof`].
+
+use core::time::Duration;
+use std::io;
+
+use super::SharedTakeover;
+use super::retries::RetryLog;
+use crate::checkpoint::SealedCheckpoint;
+use crate::client::ring::Replica;
+use crate::engine::Engine;
+use crate::engine::applier::{Applier, StoredTables, TrialEnd};
+use crate::engine::ledger::ApplierTask;
+use crate::engine::locks::lock;
+use crate::logging::{Level, log, log_info};
+use crate::types::{TableDigest, Time};
+
+/// The shortest pause after a failed attempt.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The apply thread's part in a trial.
+#[derive(Default)]
+pub(super) struct Trial {
+    /// The digest of the tables on trial. A manifest has none before the cluster's level has risen.
+    pub(super) digest: Option<TableDigest>,
+    pub(super) checkpoint: Option<SealedCheckpoint>,
+    /// Whether the node's disk says that a trial has failed.
+    pub(super) is_failure_stored: bool,
+    load_at: Time,
+    store_at: Time,
+    retries: RetryLog,
+}
+
+impl Trial {
+    /// Loads the checkpoint on trial, if there is one. Returns it once it may count.
+    #[inline]
+    pub(super) fn step(
+        &mut self,
+        shared: &SharedTakeover,
+        applier: &mut Applier<impl Engine>,
+        replica: &Replica,
+    ) -> Option<SealedCheckpoint> {
+        let checkpoint = self.checkpoint.take_if(|_| shared.now() >= self.load_at)?;
+        let begun = shared.now();
+        shared.state.begin(ApplierTask::Loading);
+        match self.load(&checkpoint, shared, applier, replica).unwrap_or_else(|it| TrialEnd::Again(it.to_string())) {
+            TrialEnd::Passed => {
+                log_info(format_args!("the engine has loaded the cluster's first checkpoint on trial"));
+                return Some(checkpoint);
+            }
+            TrialEnd::Failed(why) => {
+                let effect =
+                    "The log keeps all records, and this engine halts. Mend the engine, and restart all engines";
+                log(
+                    Level::Error,
+                    format_args!("the trial of the cluster's first checkpoint has failed: {why}. {effect}"),
+                );
+                checkpoint.discard();
+            }
+            TrialEnd::Again(why) => {
+                self.retries.report_cause("repeats the trial of the cluster's first checkpoint:", &why);
+                self.load_at = shared.now().plus(shared.now().since(begun).max(RETRY_PAUSE));
+                self.checkpoint = Some(checkpoint);
+            }
+        }
+        None
+    }
+
+    #[cold]
+    fn load(
+        &self,
+        checkpoint: &SealedCheckpoint,
+        shared: &SharedTakeover,
+        applier: &mut Applier<impl Engine>,
+        replica: &Replica,
+    ) -> io::Result<TrialEnd> {
+        let lent = checkpoint.lend(&mut |_| !shared.is_overdue())?;
+        let tables = StoredTables { directory: lent.path(), digest: self.digest };
+        Ok(applier.load_on_trial(tables, replica.replay().epochs(), &shared.state))
+    }
+
+    /// Lets later processes know whether a trial has failed.
+    #[inline]
+    pub(super) fn store_failure(&mut self, has_failed: bool, shared: &SharedTakeover, replica: &Replica) {
+        if has_failed == self.is_failure_stored || shared.now() < self.store_at {
+            return;
+        }
+        match replica.checkpoints().and_then(|store| store.set_failed_trial(has_failed)) {
+            Ok(()) => self.is_failure_stored = has_failed,
+            Err(error) => {
+                self.store_at = shared.now().plus(RETRY_PAUSE);
+                self.retries.report(format_args!("cannot store the result of a checkpoint's trial: {error}"));
+            }
+        }
+    }
+
+    /// Takes the result that an earlier process has stored.
+    pub(super) fn restore(&mut self, shared: &SharedTakeover, replica: &Replica) {
+        self.is_failure_stored = replica.checkpoints().is_ok_and(|store| store.has_failed_trial());
+        lock(&shared.state.ledger).proof.needs_trial |= self.is_failure_stored;
+    }
+}
