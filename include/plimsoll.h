@@ -627,6 +627,11 @@ typedef struct plimsoll_engine_extras {
     // Replaces `prepare_save`, and gets the directory that `write_view` will get. An engine links its unchanging files
     // here, before it can delete them. A linked file is read and sent only once, however many checkpoints have it.
     const char *(*prepare_save_in)(void *context, const char *directory, void **view);
+    // With `last_bookmark`: makes the tables and their bookmark durable, with all records up to the last `flush`. The
+    // log then drops these records without a checkpoint, and the engine saves only when another node, a backup or an
+    // operator needs one. `*is_declined` is false at the call; a callback that sets it is not called again. An empty
+    // text means "not now". After a failure, the engine saves checkpoints until a later call succeeds.
+    const char *(*sync_tables)(void *context, bool *is_declined);
 } plimsoll_engine_extras;
 
 // A part of a record.
@@ -636,6 +641,42 @@ typedef struct plimsoll_part {
     // The length in bytes.
     size_t len;
 } plimsoll_part;
+
+// An engine for plimsoll_check_engine. Each function returns null on success, or else a text that says what failed.
+// The fields from `first_seed` on may be 0.
+typedef struct plimsoll_engine_check {
+    // The structure's size in the caller's program. Later versions may add fields at its end.
+    size_t size_bytes;
+    // The first argument of `open` and `next_record`.
+    void *context;
+    // The engine's callbacks. They get the engine from `open` instead of their own `context`.
+    const struct plimsoll_engine *engine;
+    // Its further callbacks, which must include `digest_tables`.
+    const struct plimsoll_engine_extras *extras;
+    // Sets `*engine` to a new engine that keeps its files, if it has any, in the directory. It may get the same
+    // directory again, as after a restart. Several engines exist at once.
+    const char *(*open)(void *context, const char *directory, void **engine);
+    // Frees an engine.
+    void (*close)(void *engine);
+    // Runs one transaction on a leading engine's tables, and sets `*record` to its record, which the library copies at
+    // once. It chooses the transaction by the random number, and should use all tables and all kinds of writes.
+    const char *(*next_record)(void *context, void *engine, uint64_t random, struct plimsoll_part *record);
+    // The seed of the first run.
+    uint64_t first_seed;
+    // The number of runs, each with about 1,300 records. 0: two.
+    uint64_t seeds;
+    // The place for the engines' directories, which are deleted afterwards. Null: the temporary directory.
+    const char *directory;
+    // A node's checkpoint that an earlier release of the engine has saved. This release must be able to load it.
+    const char *earlier_checkpoint;
+    // The arguments, without the program's name, with which this program reaches the same call again, such as the
+    // filter for one test. Null: the program's own arguments.
+    const char *const *child_arguments;
+    // The number of these arguments.
+    size_t child_argument_count;
+    // Leaves out the rules that need a child process.
+    bool no_children;
+} plimsoll_engine_check;
 
 // A read that plimsoll_takeover_begin_read has begun. It holds no resource, so it may be copied, polled any number of
 // times, or forgotten.
@@ -1019,6 +1060,11 @@ plimsoll_status plimsoll_takeover_stop(const struct plimsoll_takeover *takeover,
 // Stops the takeover like plimsoll_takeover_stop with a timeout of 5 s, and frees the handle; null is allowed. Only
 // with PLIMSOLL_REENTERED does the handle stay. No other thread of the engine may use it: this is not detected.
 plimsoll_status plimsoll_takeover_close(struct plimsoll_takeover *takeover);
+
+// Tests an engine's functions without nodes: see docs/engines.md. PLIMSOLL_CHECK_FAILED: plimsoll_last_error names the
+// broken rule, the seed and the stamp. The check starts this program again as a child, which ends within this call.
+// Whatever the program does before the call therefore happens in each child, too.
+plimsoll_status plimsoll_check_engine(const struct plimsoll_engine_check *check);
 
 // Tells the other engines and operators where this engine serves its clients, for example "db1:5432". Plimsoll never
 // connects to it. An empty text withdraws the address. PLIMSOLL_BAD_ARGUMENT: the text has more than 255 bytes, or

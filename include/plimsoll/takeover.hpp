@@ -87,6 +87,10 @@ class Engine {
     /// Passes the bookmark that the next `flush` must store with its batch, atomically. The batch may be empty.
     virtual void store_bookmark(plimsoll_bookmark /*bookmark*/) {}
 
+    /// With bookmarks: makes the tables and their bookmark durable, and returns true. The log then drops their records without a
+    /// checkpoint. An engine that returns false is not asked again. May throw `NotNow`.
+    virtual bool sync_tables() { return false; }
+
     /// Replaces the tables by the files in `directory`, or by empty tables. The first call after `last_bookmark`.
     /// An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables.
     virtual void load(const std::optional<std::string> &directory) {
@@ -139,6 +143,7 @@ class Engine {
         table.store_bookmark = on<plimsoll_bookmark, &Engine::store_bookmark>;
         table.apply_batch = on_apply_batch;
         table.digest_tables = on_digest_tables;
+        table.sync_tables = on_sync_tables;
         return table;
     }
 
@@ -215,6 +220,10 @@ class Engine {
             const std::optional<TableDigest> found = engine.digest_tables();
             *digest = found ? plimsoll_table_digest{found->version, false, found->value} : plimsoll_table_digest{0, true, 0};
         });
+    }
+
+    static const char *on_sync_tables(void *context, bool *is_declined) {
+        return postponable(context, [&](Engine &engine) { *is_declined = !engine.sync_tables(); });
     }
 
     static const char *on_last_bookmark(void *context, plimsoll_bookmark *bookmark) {

@@ -238,11 +238,17 @@ impl Copy<'_> {
         self.copy_entries(output, shard, end)
     }
 
-    /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries.
-    fn explain_uncovered(&self, shard: ShardId, dropped: Index) -> Failure {
+    /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries. An engine that makes
+    /// marks saves one only on request.
+    fn explain_uncovered(&mut self, shard: ShardId, dropped: Index) -> Failure {
         let newest = self.checkpoints.and_then(|store| store.newest().ok().flatten());
         if newest.is_some_and(|newest| newest.covered(shard) >= dropped) {
             return Failure::Dropped;
+        }
+        if self.checkpoints.is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
+            let saved = self.client.save_checkpoint(self.node, Duration::MAX);
+            return saved
+                .map_or_else(|error| format!("the backup needs a checkpoint: {error}").into(), |()| Failure::Dropped);
         }
         Failure::Other(format!(
             "node {} has dropped shard {shard} up to entry {dropped}, and has no checkpoint that covers these entries; run \

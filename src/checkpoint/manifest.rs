@@ -37,6 +37,7 @@ pub struct Manifest {
 
 /// The engine that has saved a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CheckpointAuthor {
     /// The founding of its cluster, as in a [`Bookmark`](crate::engine::Bookmark).
     pub history: u64,
@@ -48,6 +49,7 @@ pub struct CheckpointAuthor {
 
 /// File of a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct CheckpointFile {
     /// Name in the checkpoint's directory.
     pub name: String,

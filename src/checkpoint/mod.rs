@@ -6,6 +6,7 @@
 //!             0000000042/
 //!             0000000043.unfinished/   being written or loaded, in a subdirectory with a random name
 //!             fetched.unfinished/      being fetched from another node
+//!             mark                     the entries that the engine's own tables hold durably
 //!             searched                 the place of the search for decay
 //!             decayed-FILE/            empty: a file that the engine links has decayed
 //!             founding                 the founding of the cluster that the checkpoints belong to
@@ -40,6 +41,7 @@ mod divergence;
 mod label;
 mod lend;
 mod manifest;
+mod mark;
 #[cfg(feature = "node")]
 mod merge;
 mod misuse;
@@ -68,6 +70,9 @@ pub use self::checksum::FileChecksum;
 pub(crate) use self::decay::{DamageReport, DecaySearch};
 pub(crate) use self::lend::LentCheckpoint;
 pub use self::manifest::{CheckpointAuthor, CheckpointFile, Manifest};
+#[cfg(feature = "node")]
+pub(crate) use self::mark::MarkVersion;
+pub(crate) use self::mark::TablesMark;
 use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 #[cfg(feature = "node")]

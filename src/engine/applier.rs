@@ -161,6 +161,7 @@ impl<E: Engine> Applier<E> {
         let bookmark =
             self.engine.last_bookmark().map_err(|error| TakeoverError::of_function("last_bookmark", &error))?;
         self.is_durable = bookmark.is_some();
+        self.saves.marks.is_possible = self.is_durable;
         Ok(bookmark.filter(|bookmark| bookmark.history != 0))
     }
 
@@ -518,6 +519,28 @@ impl<E: Engine> Applier<E> {
         let stopped = self.engine.stop_leading(cause);
         lock(&state.ledger).stop_call = None;
         stopped.map_err(|error| TakeoverError::of_function("stop_leading", &error))
+    }
+
+    /// Lets the engine sync its tables if a mark is due, and returns its answer. The caller writes the mark before it
+    /// reads on, and tells the schedule of the end.
+    #[inline]
+    pub(crate) fn sync_if_due(
+        &mut self,
+        now: Time,
+        state: &TakeoverState<impl StreamPort>,
+    ) -> Option<io::Result<bool>> {
+        if !self.saves.marks.is_possible {
+            return None;
+        }
+        let mut ledger = lock(&state.ledger);
+        // A mark is of use only to tables whose bookmark reaches it.
+        let is_flushed = Some(self.flushed.stamp) >= ledger.applied() && self.flushed.history == ledger.history;
+        if !is_flushed || !self.saves.marks.is_due(now, &ledger) {
+            return None;
+        }
+        ledger.task = ApplierTask::Saving;
+        drop(ledger);
+        Some(self.engine.sync_tables())
     }
 
     /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.

@@ -146,6 +146,8 @@ impl Lease {
                 digest: ledger.audit.own,
                 address: ledger.address,
                 proof: ledger.proof.stage as u64,
+                has_marked: ledger.has_marked.into(),
+                ..EngineCard::default()
             },
             level: ClusterLevel::Own as u64,
         };

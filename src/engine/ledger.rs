@@ -13,7 +13,7 @@ use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
 use crate::types::{ClusterLevel, Epoch, Index, NodeId, ShardId, Stamp, Time};
 use crate::wire::client::{LeaseAnswer, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
-use crate::wire::engine::{AdvertisedAddress, EngineSurvey};
+use crate::wire::engine::{AdvertisedAddress, EngineSurvey, MarkSurvey};
 
 /// The work of the apply thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +61,9 @@ pub(crate) struct Ledger {
     /// All engines, as the node has last reported them.
     pub(crate) engines: EngineSurvey,
     pub(crate) advice: SaveAdvice,
+    pub(crate) mark_survey: MarkSurvey,
+    /// Whether the engine or an earlier process of it has made a mark.
+    pub(crate) has_marked: bool,
     pub(crate) spares: SpareTable,
     pub(crate) save_report: SaveReport,
     /// The duration of the last checkpoint that has succeeded.
@@ -188,6 +191,7 @@ impl Ledger {
     pub(crate) fn note_answer(&mut self, answer: &LeaseAnswer) {
         self.engines = answer.engines;
         self.advice = answer.advice;
+        self.mark_survey = answer.marks;
         self.spares = answer.spares;
         self.resync_order = answer.resync;
         self.record_bytes_max = usize::try_from(answer.record_bytes_max).ok().filter(|max| *max > 0);

@@ -30,6 +30,7 @@
 // applier.rs     the order of the callbacks
 // origins.rs     the choice between durable tables, checkpoints and the whole log
 // saves.rs       the time for a checkpoint, also after a failure
+// marks.rs       the time for a mark, which spares an engine with durable tables a checkpoint
 // proof.rs       the trial of a cluster's first checkpoint
 // digests.rs     the comparison of the engines' tables
 // resync.rs      an operator's replacement of the tables
@@ -64,6 +65,7 @@ pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod ledger;
 pub(crate) mod locks;
+pub(crate) mod marks;
 pub(crate) mod news;
 pub(crate) mod options;
 pub(crate) mod origins;
@@ -163,6 +165,16 @@ pub trait Engine: Send + 'static {
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
         let _ = bookmark;
         Ok(())
+    }
+
+    /// Makes the tables and their bookmark durable, with all records up to the last [`Engine::flush`], and returns true.
+    /// The log then drops these records without a checkpoint, and the engine saves only when another node, a backup or
+    /// an operator needs one. That suits large tables whose files change in place.
+    ///
+    /// Called only if [`Engine::last_bookmark`] has returned a value. An engine that returns false is not asked again.
+    /// After an error, the engine saves checkpoints until a later call succeeds. The call has the time of `save`.
+    fn sync_tables(&mut self) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Replaces the tables by the files that [`Engine::save`] has written on any node, or by empty tables. The

@@ -5,6 +5,7 @@
 //! whether the log still reaches an origin, so a failed read leads to the next choice.
 
 use crate::types::{Index, ShardId};
+use crate::watermark::need::covers;
 
 /// The knowledge about origins that earlier choices have brought. An origin is given by the entries that it covers.
 #[derive(Debug, Default)]
@@ -15,10 +16,6 @@ pub(crate) struct OriginChoice {
     passed_over: Option<Vec<Index>>,
     /// Whether the engine has refused to load a checkpoint, and has not replaced it yet.
     owes_checkpoint: bool,
-}
-
-fn covers(covered: &[Index], needed: &[Index]) -> bool {
-    needed.iter().enumerate().all(|(at, needed)| covered.get(at).copied().unwrap_or_default() >= *needed)
 }
 
 impl OriginChoice {

@@ -2,7 +2,7 @@
 //!
 //! A checkpoint is *needed* if the log fills up, if the node has lost a checkpoint, or if the last attempt has failed.
 //! It is *requested* if the program or an operator has asked for it. Only a needed checkpoint waits for the engine's
-//! [turn](super::turns).
+//! [turn](super::turns). An engine that makes [marks](super::marks) needs none for its log, but peers request them.
 //!
 //! A log that drops its oldest records *invites* a checkpoint, and keeps the records after it. Such an engine need not
 //! be able to save, so the failure of an invited checkpoint is no problem.
@@ -10,6 +10,7 @@
 use core::time::Duration;
 
 use super::ledger::Ledger;
+use super::marks::{MarkSchedule, is_source};
 use super::options::LeadershipOptions;
 use super::proof::{Clearance, SaveWish, TrialTurns};
 use super::turns::SaveTurns;
@@ -27,6 +28,9 @@ pub(crate) const PAUSE_DOUBLINGS_MAX: u32 = 4;
 
 /// The longest wait of a checkpoint for a comparison of the tables, in pauses after a checkpoint.
 pub(crate) const COMPARISON_PAUSES: u32 = 25;
+
+/// The time in which a peer finds a new checkpoint, in pauses after a checkpoint.
+const PEER_PAUSES: u32 = 15;
 
 /// The way in which an attempt to save has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +50,7 @@ pub(crate) struct SaveSchedule {
     pause: Duration,
     turns: SaveTurns,
     trials: TrialTurns,
+    pub(crate) marks: MarkSchedule,
     /// The entries that the last checkpoint covers. Empty if that checkpoint has failed or is lost.
     saved: Vec<Index>,
     /// Whether the node lacked a checkpoint at the last look.
@@ -59,6 +64,8 @@ pub(crate) struct SaveSchedule {
     doublings: u32,
     begun_at: Time,
     next_at: Time,
+    /// No checkpoint for a peer begins before this time, because that peer may not have found the last one yet.
+    next_for_peer: Time,
 }
 
 /// Returns the operator's request that the tables satisfy now, unless it has its answer.
@@ -69,7 +76,7 @@ fn open_request(ledger: &Ledger) -> Option<u32> {
 }
 
 /// Whether the engine has tables that have not diverged, and that no operator replaces.
-fn has_usable_tables(ledger: &Ledger) -> bool {
+pub(super) fn has_usable_tables(ledger: &Ledger) -> bool {
     ledger.applied().is_some() && !ledger.audit.has_diverged() && ledger.open_resync().is_none()
 }
 
@@ -80,6 +87,7 @@ impl SaveSchedule {
             pause: CHECKPOINT_PAUSES * options.long_pause(),
             turns: SaveTurns::new(options),
             trials: TrialTurns::new(options),
+            marks: MarkSchedule::new(options),
             saved: Vec::new(),
             was_lost: false,
             was_wanted: false,
@@ -88,6 +96,7 @@ impl SaveSchedule {
             doublings: 0,
             begun_at: Time(0),
             next_at: Time(0),
+            next_for_peer: Time(0),
         }
     }
 
@@ -113,9 +122,11 @@ impl SaveSchedule {
         if !core::mem::replace(&mut self.was_lost, is_lost) && is_lost {
             self.saved.clear();
         }
-        let is_lacking = (is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE) && ledger.read != self.saved;
+        let lacks_room = is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE;
+        let is_lacking = lacks_room && ledger.read != self.saved && !self.marks.makes_room(ledger);
+        let is_asked = now >= self.next_for_peer && is_source(self.node, ledger);
         let request = open_request(ledger);
-        let is_requested = ledger.wants_checkpoint || ledger.audit.owes_checkpoint || request.is_some();
+        let is_requested = ledger.wants_checkpoint || ledger.audit.owes_checkpoint || request.is_some() || is_asked;
         let has_reason = is_requested || is_lacking || ledger.save_report.problem.is_some();
         let is_paused = now < self.next_at && request.is_none_or(|request| request <= ledger.begun_request);
         let has_records = ledger.applied().is_some_and(|applied| applied.timestamp.0 > 0) && ledger.read != self.saved;
@@ -174,5 +185,8 @@ impl SaveSchedule {
         ledger.saves = matches!(end, SaveEnd::Saved | SaveEnd::Overtaken);
         ledger.wants_checkpoint |= self.was_wanted && !ledger.saves;
         self.next_at = now.plus(pause);
+        if ledger.saves {
+            self.next_for_peer = now.plus((PEER_PAUSES * self.pause).max(now.since(self.begun_at)));
+        }
     }
 }

@@ -167,6 +167,11 @@ pub struct EngineExtras {
     pub prepare_save_in: Option<
         unsafe extern "C" fn(context: *mut c_void, directory: *const c_char, view: *mut *mut c_void) -> *const c_char,
     >,
+    /// With `last_bookmark`: makes the tables and their bookmark durable, with all records up to the last `flush`. The
+    /// log then drops these records without a checkpoint, and the engine saves only when another node, a backup or an
+    /// operator needs one. `*is_declined` is false at the call; a callback that sets it is not called again. An empty
+    /// text means "not now". After a failure, the engine saves checkpoints until a later call succeeds.
+    pub sync_tables: Option<unsafe extern "C" fn(context: *mut c_void, is_declined: *mut bool) -> *const c_char>,
 }
 
 impl EngineExtras {
@@ -373,6 +378,12 @@ impl engine::Engine for ForeignEngine {
 
     fn store_bookmark(&mut self, bookmark: engine::Bookmark) -> io::Result<()> {
         self.call(self.extras.store_bookmark, Bookmark { history: bookmark.history, stamp: bookmark.stamp.into() })
+    }
+
+    fn sync_tables(&mut self) -> io::Result<bool> {
+        let mut is_declined = self.extras.sync_tables.is_none();
+        self.call(self.extras.sync_tables, &raw mut is_declined)?;
+        Ok(!is_declined)
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {

@@ -104,6 +104,7 @@ problems! {
     Unheard Warning "unheard" "is not heard by the leader, and does not count. Check that it runs, then its log and the network"
     Unlinked Warning "unlinked" "lacks a link to another member. Check that it runs, then its log and the network"
     StandingDown Warning "standing_down" "tells the leader that it cannot take over: it is stopping, or its disk hangs"
+    Outrun Warning "outrun" "cannot catch up: it has fetched a checkpoint, but new records come faster than its link, disk or engine takes them, or the leader has no space to keep them meanwhile. Slow the writers down, free space beside the leader's log, or raise log.capacity_mib"
     Behind Warning "behind" "is behind: it lacks committed entries. If it does not catch up, check its log and its disk"
     CheckpointIncomplete Warning "checkpoint_incomplete" "has an engine that has loaded other tables than were saved: `save` or `load` leaves something out. The engine's log has both digests. Mend the engine, and restart the engines in turn, the leader last. Stop no other engine before a mended one has caught up"
     CheckpointNoSpace Warning "checkpoint_no_space" "has no space for a checkpoint, so its log cannot drop records. Free space on the filesystem of the directory `checkpoints` in its data_dir"

@@ -37,7 +37,8 @@ fn reserved(config: &Config) -> u64 {
     // A log on a device needs only the device.
     let has_files = config.log.device.0.is_empty();
     let segments = if has_files { config.log.segments_max().unwrap_or(0) } else { 1 };
-    let segments = segments.min(OPEN_SEGMENTS_MAX as u64);
+    // An engine's log grows beyond its capacity while a follower fetches a checkpoint.
+    let segments = if has_files && config.engine.streams { u64::MAX } else { segments }.min(OPEN_SEGMENTS_MAX as u64);
     // Another thread does TLS handshakes. As many connections as a lane greets may then wait for the lane.
     let is_sealed = config.security.is_enabled();
     let greetings = if is_sealed { 2 * HANDSHAKES_MAX } else { HANDSHAKES_MAX };

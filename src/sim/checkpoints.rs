@@ -2,13 +2,15 @@
 //! peer if its log fills up, or begins, or is to begin, behind its own checkpoint. It merges a peer's with its own if
 //! none covers enough. Checkpoints are only indexes here: `engine/checker.rs` checks the content of merged replicas.
 
+use std::sync::atomic::Ordering;
+
 use super::environment::SimEvent;
 use super::net::node_index;
 use super::simulator::Simulator;
 use crate::lane::{Impairment, Lane};
 use crate::types::random::Random;
 use crate::types::{Index, ShardId};
-use crate::watermark::hints::{EngineHints, OrderedFetch};
+use crate::watermark::hints::{ASKS_FOR_SAVE, EngineHints, OrderedFetch};
 use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
 use crate::wire::client::{ResyncProblem, ResyncReceipt};
 
@@ -17,6 +19,9 @@ const SAVES_NONE_PPM: u32 = 300_000;
 
 /// The longest pause between two checkpoints of a node, in election timeouts.
 const PAUSE_TIMEOUTS_MAX: u64 = 20;
+
+/// The most segments by which a log may exceed its capacity.
+pub(super) const STRETCH_SEGMENTS_MAX: u64 = 4;
 
 impl Simulator {
     /// Ends the long pauses of engines and of checkpoints that began during the faults. A full log serves only after a
@@ -52,8 +57,16 @@ impl Simulator {
                 table.hints.set_mark(self.takeovers.mark_of(peer));
             }
         }
+        let all = &self.takeovers.served(env);
+        let has_mark = all[node] != own;
+        table.hints.counts_mark.store(has_mark, Ordering::Relaxed);
         let need = CheckpointNeed::take(table, self.plan.shards, false)
-            .filter(|_| self.takeovers.has_room_for_checkpoints(node));
+            .filter(|_| self.takeovers.has_room_for_checkpoints(node))
+            .map(|need| if has_mark { need.beyond_mark(&own, true) } else { need });
+        // The free space comes and goes, and a node goes on catching up after its transfer.
+        let random = &mut Random::new(self.plan.seed ^ env.now_ns);
+        table.hints.set_spare_bytes(random.below(STRETCH_SEGMENTS_MAX + 1) * self.plan.disk.segment_bytes);
+        table.hints.fetched_bytes.store(random.below(2) * self.plan.disk.segment_bytes, Ordering::Relaxed);
         // In the end all do, because the majority that must serve may have no other node that does.
         let saves = env.calm || !Random::new(self.plan.seed ^ (node as u64) << 32).chance(SAVES_NONE_PPM);
         // A takeover decides itself when it saves.
@@ -68,11 +81,13 @@ impl Simulator {
             shards().map(upto).collect()
         } else {
             let first = env.random.below(self.plan.nodes as u64) as usize;
-            let all = &env.oracle.checkpoints;
             let peers = (first..self.plan.nodes).chain(0..first);
             let sharing = peers
                 .filter(|peer| self.watermark_tables[*peer].as_ref().is_none_or(|it| it.hints.shares_checkpoints()));
-            let source = need.and_then(|need| choose_source(&need, all, sharing));
+            let source = need.as_ref().and_then(|need| choose_source(need, all, sharing, has_mark));
+            if source.is_none() && need.is_some_and(|need| need.asks_for_save(table)) {
+                table.hints.fetched_bytes.store(ASKS_FOR_SAVE, Ordering::Relaxed);
+            }
             let Some(source) = source.or_else(|| ordered_source(&table.hints, &own, all)) else { return };
             let fetched: Vec<Index> = own.iter().zip(&all[source]).map(|(own, other)| *own.max(other)).collect();
             env.oracle.counts.fetched += 1;
@@ -90,9 +105,10 @@ fn choose_source(
     need: &CheckpointNeed,
     checkpoints: &[Vec<Index>],
     peers: impl Iterator<Item = usize> + Clone,
+    has_mark: bool,
 ) -> Option<usize> {
     let find = |wanted: CheckpointOffer| peers.clone().find(|peer| need.judge(&checkpoints[*peer]) == wanted);
-    find(CheckpointOffer::Whole).or_else(|| find(CheckpointOffer::Partial))
+    find(CheckpointOffer::Whole).or_else(|| find(CheckpointOffer::Partial).filter(|_| !has_mark))
 }
 
 /// Answers an operator's order to fetch. Returns its source, if that peer's checkpoint is new enough.

@@ -85,6 +85,8 @@ pub struct RunCounts {
     pub cuts: u64,
     /// Checkpoints that an engine has saved, and those that a node has fetched.
     pub checkpoints: u64,
+    /// Marks of engines.
+    pub marks: u64,
     /// Checkpoints that a node has fetched.
     pub fetched: u64,
     /// Times that a node has passed the lead to the engine of another node.

@@ -293,7 +293,8 @@ impl Simulator {
             env.oracle.fail(format!("the log of node {}: {what}", node + 1));
         }
         let segments = env.nodes[node].disk.segment_count();
-        if let Some(capacity) = self.plan.disk.segments_max.filter(|&capacity| segments > capacity) {
+        let stretch = if self.plan.has_takeover() { super::checkpoints::STRETCH_SEGMENTS_MAX } else { 0 };
+        if let Some(capacity) = self.plan.disk.segments_max.filter(|&capacity| segments > capacity + stretch) {
             env.oracle.fail(format!("node {} has {segments} segments, but a capacity of {capacity}", node + 1));
         }
         if lane.pending_requests() > PENDING_REQUESTS_MAX {

@@ -1,9 +1,13 @@
 //! The knowledge about engines that the lane of shard 0 shares with the other lanes and with the keeper of checkpoints.
-//! No promise depends on it: it only decides where leaderships go, and when a checkpoint is fetched.
+//! No promise depends on it: it only decides where leaderships go, when a checkpoint is fetched, and for how long a log
+//! keeps entries that it may drop.
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use crate::types::{NodeId, NodeSet};
+
+/// Stands for the length of a checkpoint that no peer has. An engine that makes marks then saves one.
+pub(crate) const ASKS_FOR_SAVE: u64 = u64::MAX;
 
 /// The shared knowledge. All of it is empty in a cluster without a takeover.
 #[derive(Debug, Default)]
@@ -17,6 +21,19 @@ pub(crate) struct EngineHints {
     has_peer_checkpoint: AtomicBool,
     has_diverged: AtomicBool,
     diverged_peers: AtomicU64,
+    fetching_peers: AtomicU64,
+    peers_fetched_bytes: AtomicU64,
+    has_peer_laggard: AtomicBool,
+    /// The lanes that lead a shard in which such a peer lags far behind.
+    pub(crate) lanes_with_laggard: LaneTally,
+    /// The length of the checkpoint that this node fetches, or catches up after. 0 otherwise, or [`ASKS_FOR_SAVE`].
+    pub(crate) fetched_bytes: AtomicU64,
+    /// Whether that catch-up has come too late before.
+    pub(crate) is_outrun: AtomicBool,
+    /// Whether the log drops entries by a mark of the node's engine.
+    pub(crate) counts_mark: AtomicBool,
+    /// The free space for each lane's log, besides that for the next checkpoint.
+    spare_bytes: AtomicU64,
     /// The [`TableStanding`] on the node's disk.
     mark: AtomicU32,
     /// Whether an operator has chosen this node as the source of a resync.
@@ -85,6 +102,10 @@ pub(crate) struct PublishedHints {
     /// The tables of this node's engine have diverged.
     pub(crate) has_diverged: bool,
     pub(crate) diverged_peers: NodeSet,
+    /// The peers that fetch a checkpoint or catch up after it, and the length of the longest.
+    pub(crate) fetching_peers: (NodeSet, u64),
+    /// Whether another node leads a shard in which one of them lags far behind.
+    pub(crate) has_peer_laggard: bool,
 }
 
 impl EngineHints {
@@ -97,6 +118,30 @@ impl EngineHints {
         self.saves.store(hints.saves, Ordering::Relaxed);
         self.has_diverged.store(hints.has_diverged, Ordering::Relaxed);
         self.diverged_peers.store(hints.diverged_peers.0, Ordering::Relaxed);
+        let (peers, bytes) = hints.fetching_peers;
+        // A lane that still sees the former peers must not see a length of 0.
+        if !peers.is_empty() {
+            self.peers_fetched_bytes.store(bytes, Ordering::Relaxed);
+        }
+        self.fetching_peers.store(peers.0, Ordering::Relaxed);
+        self.has_peer_laggard.store(hints.has_peer_laggard, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_peer_laggard(&self) -> bool {
+        self.has_peer_laggard.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn fetching_peers(&self) -> (NodeSet, u64) {
+        (NodeSet(self.fetching_peers.load(Ordering::Relaxed)), self.peers_fetched_bytes.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.spare_bytes.load(Ordering::Relaxed)
+    }
+
+    #[cfg(any(feature = "node", feature = "sim"))]
+    pub(crate) fn set_spare_bytes(&self, bytes: u64) {
+        self.spare_bytes.store(bytes, Ordering::Relaxed);
     }
 
     #[cfg(feature = "node")]

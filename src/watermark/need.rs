@@ -28,6 +28,18 @@ pub(crate) enum CheckpointOffer {
     NotNewer,
 }
 
+/// Whether a checkpoint covers these entries of each shard.
+pub(crate) fn covers(covered: &[Index], needed: &[Index]) -> bool {
+    needed.iter().enumerate().all(|(at, needed)| covered.get(at).copied().unwrap_or_default() >= *needed)
+}
+
+/// Returns whether a node's log drops entries by its mark, instead of its newest checkpoint. If each is ahead in some
+/// shard, the one counts by which the log may have dropped entries already.
+pub(crate) fn prefers_mark(table: &WatermarkTable, mark: &[Index], checkpoint: &[Index]) -> bool {
+    let dropped = table.once_saved();
+    !covers(checkpoint, mark) && (covers(mark, &dropped) || !covers(checkpoint, &dropped) && covers(mark, checkpoint))
+}
+
 impl CheckpointNeed {
     /// Returns the need of a node whose log begins after its checkpoint or fills up, or whose checkpoint is damaged
     /// or lost.
@@ -48,6 +60,19 @@ impl CheckpointNeed {
     /// the same entries.
     pub(crate) fn replacing(own: Vec<Index>) -> CheckpointNeed {
         CheckpointNeed { saved: alloc::vec![Index::ZERO; own.len()], needed: own, is_missing: true }
+    }
+
+    /// Raises the need of a node with a mark, because a mark cannot be merged with a checkpoint. `is_matched`: the
+    /// engine's tables reach the mark.
+    pub(crate) fn beyond_mark(mut self, mark: &[Index], is_matched: bool) -> CheckpointNeed {
+        self.is_missing |= !is_matched && !covers(&self.saved, mark);
+        self.needed.iter_mut().zip(mark).for_each(|(needed, marked)| *needed = (*needed).max(*marked));
+        self
+    }
+
+    /// Returns whether an engine that makes marks must save a checkpoint, if no peer has one that helps.
+    pub(crate) fn asks_for_save(&self, table: &WatermarkTable) -> bool {
+        self.is_missing || !table.hints.saves()
     }
 
     /// Judges a checkpoint that covers these entries.

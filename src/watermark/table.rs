@@ -231,6 +231,11 @@ impl WatermarkTable {
         self.cells(shard).once_saved.fetch_max(through.0, Ordering::Relaxed);
     }
 
+    /// Returns the last entry of each shard that any checkpoint of this node has covered.
+    pub(crate) fn once_saved(&self) -> Vec<Index> {
+        self.streams.iter().map(|cells| Index(cells.once_saved.load(Ordering::Relaxed))).collect()
+    }
+
     /// Forgets which entries of a shard a checkpoint must cover, because the shard has another rule now.
     pub(crate) fn forget_needs(&self, shard: ShardId) {
         self.require_checkpoint(shard, Index::ZERO);

@@ -92,6 +92,30 @@ pub(crate) struct EngineCard {
     pub(crate) address: AdvertisedAddress,
     /// The number of its [`ProofStage`].
     pub(crate) proof: u64,
+    /// 1 if the engine has made a mark.
+    pub(crate) has_marked: u64,
+    /// The node adds its [`fetched_bytes`](crate::watermark::hints::EngineHints::fetched_bytes).
+    pub(crate) fetched_bytes: u64,
+    /// The node adds 1 if it leads a shard in which a peer that fetches lags far behind.
+    pub(crate) has_laggard: u64,
+}
+
+/// A node's knowledge about marks. A node of 0.1.3 sends zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
+#[repr(C)]
+pub(crate) struct MarkSurvey {
+    /// The engines that have made marks, so that their nodes may have no recent checkpoint.
+    pub(crate) marking: NodeSet,
+    /// The nodes that need a newer checkpoint than any peer has.
+    pub(crate) asking: NodeSet,
+    /// 1 if the cluster has other voters, has had a checkpoint, and drops nothing without one.
+    pub(crate) is_allowed: u64,
+}
+
+impl MarkSurvey {
+    pub(crate) fn allows_marks(&self) -> bool {
+        self.is_allowed == 1
+    }
 }
 
 /// Returns the bytes of a structure without its last words of zeros.

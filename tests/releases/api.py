@@ -6,7 +6,7 @@ hides are not compared.
 
 Fails if a type has grown so that programs break. A struct that users build may gain a field only if it has a
 constructor or `Default`. An enum may gain no variant, and a trait no required method. Types with `#[non_exhaustive]`
-are exempt. An enum that gains this attribute has changed, and is printed as `PATH: exhaustive`.
+are exempt. A type that gains this attribute has changed, and is printed as `PATH: exhaustive`.
 """
 
 import json
@@ -36,8 +36,8 @@ def is_hidden(item: Item) -> bool:
     return "doc(hidden)" in json.dumps(item["attrs"])
 
 
-def is_open_enum(item: Item) -> bool:
-    return kind_of(item) == "enum" and "non_exhaustive" in item["attrs"]
+def is_non_exhaustive(item: Item) -> bool:
+    return kind_of(item) in ("enum", "struct") and "non_exhaustive" in item["attrs"]
 
 
 def referenced_ids(node: Any) -> Iterator[int]:
@@ -152,7 +152,7 @@ class Crate:
         yield path, f"{kind_of(item)} {self.render(self.signature(item))}".strip()
         if kind_of(item) == "trait" and inner_of(item)["is_dyn_compatible"]:
             yield f"{path}: dyn", ""
-        if kind_of(item) == "enum" and not is_open_enum(item):
+        if kind_of(item) in ("enum", "struct") and not is_non_exhaustive(item):
             yield f"{path}: exhaustive", ""
         for member in filter(self.counts, self.members(item)):
             yield from self.describe(f"{path}::{member['name']}", member)
@@ -203,7 +203,7 @@ def forbidden_growth(release: Crate, today: Crate) -> Iterator[str]:
         if key in today.exports:
             now = defaultdict(set, today.parts(key[0], today.exports[key]))
             for path, names in release.closed_parts(key[0], item):
-                if path != key[0] or not is_open_enum(today.exports[key]):
+                if path != key[0] or not is_non_exhaustive(today.exports[key]):
                     yield from (f"{path} has gained {name}" for name in now[path] - names)
 
 

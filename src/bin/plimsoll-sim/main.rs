@@ -187,6 +187,7 @@ impl Totals {
         all.restarts += one.restarts;
         all.checkpoints += one.checkpoints;
         all.fetched += one.fetched;
+        all.marks += one.marks;
         all.passes += one.passes;
         all.confirmed += one.confirmed;
         all.bundles += one.bundles;
@@ -255,6 +256,7 @@ impl Totals {
             ("writers that crashed with records in doubt", counts.writer_crashes, seconds / 500),
             ("records of writers", counts.numbered_records, seconds / 10),
             ("fetched checkpoints", counts.fetched, seconds / 10_000),
+            ("marks", counts.marks, seconds / 10_000),
         ];
         let rates = rates.into_iter().filter(|_| self.seeds >= 20);
         let of_engines = of_engines.into_iter().filter(|_| self.seeds >= 100);

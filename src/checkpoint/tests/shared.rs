@@ -150,3 +150,23 @@ fn interrupted_search_goes_on_after_the_last_long_file() {
     assert_eq!(count_until(DecaySearch::interrupted(&store.0).unwrap(), 1000), (true, 70 + 64));
     assert!(DecaySearch::interrupted(&store.0).is_none());
 }
+
+#[test]
+fn stored_mark_opens_and_counts_only_while_it_is_matched_and_whole() {
+    let stored = include_bytes!("../../../tests/formats/mark-1/mark");
+    let mark = TablesMark::decode(stored).unwrap();
+    assert!(mark.has_history(0xc0ffee) && mark.manifest.covered == [Index(4711)] && mark.replay(0).is_some());
+    assert_eq!(mark.encode(), stored);
+    assert!((0..stored.len()).all(|len| TablesMark::decode(&stored[..len]).is_none()));
+
+    let store = TestStore::new();
+    let is_matched = || store.0.read_mark().unwrap().map(|mark| mark.is_matched);
+    assert_eq!(is_matched(), None);
+    for _ in 0..2 {
+        store.0.write_mark(&mark).unwrap();
+        assert_eq!(is_matched(), Some(true));
+        store.0.unmatch_mark().unwrap();
+        assert_eq!(is_matched(), Some(false));
+    }
+    assert!(store.0.newest().unwrap().is_none() && store.0.unfinished().unwrap().is_empty());
+}

@@ -6,7 +6,7 @@ use std::io;
 
 use super::Attachment;
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
-use crate::checkpoint::{Checkpoint, CheckpointStore, CheckpointWriter, Manifest};
+use crate::checkpoint::{Checkpoint, CheckpointAuthor, CheckpointStore, CheckpointWriter, Manifest, TablesMark};
 use crate::client::RequestId;
 use crate::client::tail::{ReadError, ShardReader, TailError, UnrepairedEntry};
 use crate::log::bundle::Bundle;
@@ -140,6 +140,17 @@ impl Replica {
     /// already contain are then replayed again. That is harmless if, for each key, the write with the highest stamp
     /// wins.
     pub fn checkpoint(&self) -> io::Result<CheckpointWriter> {
+        let writer = self.checkpoints()?.begin(self.rings[0].options.cluster, self.covered())?;
+        writer.write_replica(&self.replay)?;
+        Ok(writer)
+    }
+
+    /// Returns the mark for tables that hold what the replica has replayed.
+    pub(crate) fn mark(&self, author: CheckpointAuthor) -> io::Result<TablesMark> {
+        TablesMark::new(self.rings[0].options.cluster, self.covered(), author, &self.replay)
+    }
+
+    fn covered(&self) -> Vec<Index> {
         let mut covered = Vec::new();
         for reader in &self.readers {
             assert!(!reader.has_bundles(), "a checkpoint would cover bundles that were not applied");
@@ -147,9 +158,7 @@ impl Replica {
             covered.resize(covered.len().max(shard + 1), Index::ZERO);
             covered[shard] = reader.resumes_at.previous();
         }
-        let writer = self.checkpoints()?.begin(self.rings[0].options.cluster, covered)?;
-        writer.write_replica(&self.replay)?;
-        Ok(writer)
+        covered
     }
 
     /// Continues after the node's newest checkpoint, and returns it. Load the tables from its files before the next
@@ -168,20 +177,20 @@ impl Replica {
         let Some(checkpoint) = newest.filter(|newest| !is_too_old(newest)) else { return Ok(None) };
         checkpoint.check_cluster(self.rings[0].options.cluster)?;
         checkpoint.verify().map_err(|error| store.report_damage(error))?;
-        self.continue_after(&checkpoint, checkpoint.read_replica(self.bytes_max)?);
+        self.continue_after(checkpoint.manifest(), checkpoint.read_replica(self.bytes_max)?);
         Ok(Some(checkpoint))
     }
 
     /// Continues after a checkpoint, with the state that it holds.
-    pub(crate) fn continue_after(&mut self, checkpoint: &Checkpoint, replay: ReplayQueue) {
+    pub(crate) fn continue_after(&mut self, manifest: &Manifest, replay: ReplayQueue) {
         self.replay = replay;
         for at in 0..self.readers.len() {
-            self.restart_reader(at, checkpoint.covered(self.readers[at].shard()).next());
+            self.restart_reader(at, manifest.covered_of(self.readers[at].shard()).next());
         }
         self.asked.clear();
         self.suspended.clear();
         self.due = (0..self.readers.len()).collect();
-        (self.resumed, self.is_resumed_too_old) = (Some(checkpoint.manifest().clone()), false);
+        (self.resumed, self.is_resumed_too_old) = (Some(manifest.clone()), false);
         self.watermark = Stamp::ZERO;
     }
 

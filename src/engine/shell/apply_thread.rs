@@ -131,7 +131,8 @@ impl<E: Engine> ApplyThread<'_, E> {
         let bookmark = self.applier.ask_bookmark()?;
         let checkpoints = self.replica.checkpoints().and_then(|store| store.open_all()).unwrap_or_default();
         let has_author = checkpoints.into_iter().flatten().any(|checkpoint| checkpoint.manifest().author.is_some());
-        while self.history == 0 && (bookmark.is_some() || has_author) {
+        let has_mark = self.replica.checkpoints().and_then(|store| store.read_mark()).is_ok_and(|mark| mark.is_some());
+        while self.history == 0 && (bookmark.is_some() || has_author || has_mark) {
             if lock(&self.shared.state.ledger).is_stopping {
                 return Ok(false);
             }

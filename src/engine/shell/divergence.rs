@@ -73,7 +73,7 @@ impl DivergenceHandler {
             Ok((checkpoint, lent, replay)) => {
                 let tables = StoredTables { directory: lent.path(), digest: checkpoint.manifest().digest };
                 if self.resync.load(order, Some(tables), replay.epochs(), applier, &shared.state)? {
-                    replica.continue_after(&checkpoint, replay);
+                    replica.continue_after(checkpoint.manifest(), replay);
                     log_info(format_args!("the engine has replaced its tables by {}", checkpoint.path().display()));
                 }
             }
@@ -110,5 +110,6 @@ fn open_newest(shared: &SharedTakeover, replica: &Replica) -> io::Result<(Checkp
     let checkpoint = store.newest()?.ok_or_else(|| io::Error::other("the fetched checkpoint has vanished"))?;
     let lent = lend_verified(shared, &store, &checkpoint)?;
     let replay = checkpoint.read_replica(DEFERRED_BYTES_MAX)?;
+    store.unmatch_mark()?;
     Ok((checkpoint, lent, replay))
 }

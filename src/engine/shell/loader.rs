@@ -66,6 +66,11 @@ impl Loader {
         self.refused.retain(|(manifest, _)| self.choice.may_reach(&manifest.covered));
         let store = shared.options.checkpoints.then(|| replica.checkpoints());
         let store = store.and_then(|store| self.check(None, store));
+        if let Some(store) = &store
+            && self.continue_from_mark(store, shared, applier, replica)?
+        {
+            return Ok(FoundOrigin::Checkpoint);
+        }
         let checkpoints = store.as_ref().map_or_else(Vec::new, |store| self.list(store, replica.history()));
         let newest = checkpoints.first().map_or_else(Vec::new, |(newest, _)| newest.manifest().covered.clone());
         let mut origins: Vec<_> = checkpoints.into_iter().map(|(found, replay)| (Some(found), replay)).collect();
@@ -105,7 +110,7 @@ impl Loader {
                 lock(&shared.state.ledger).proof.adopt();
             }
             self.choice.on_chosen(&checkpoint.manifest().covered, &newest, !self.refused.is_empty());
-            replica.continue_after(&checkpoint, replay);
+            replica.continue_after(checkpoint.manifest(), replay);
             return Ok(FoundOrigin::Checkpoint);
         }
         // The node may yet replace a checkpoint that cannot be read.
@@ -115,6 +120,38 @@ impl Loader {
         Err(error.kind().error(format!(
             "{error}; the log reaches no earlier checkpoint, so start a build of the engine that can load it"
         )))
+    }
+
+    /// Continues from the engine's mark, if its durable tables reach that. Otherwise keeps the mark from counting.
+    fn continue_from_mark(
+        &mut self,
+        store: &CheckpointStore,
+        shared: &SharedTakeover,
+        applier: &mut Applier<impl Engine>,
+        replica: &mut Replica,
+    ) -> Result<bool, TakeoverError> {
+        let mark = self.check(None, store.read_mark()).flatten();
+        let Some(mark) = mark.filter(|mark| mark.has_history(replica.history())) else { return Ok(false) };
+        applier.saves.marks.restore(&mark.manifest.covered, &mut lock(&shared.state.ledger));
+        let Some(replay) = mark.replay(DEFERRED_BYTES_MAX).filter(|it| applier.keeps_tables(it.epochs())) else {
+            if mark.is_matched {
+                let effect = "it needs a checkpoint that the log reaches, which another engine may have to save";
+                log(Level::Warning, format_args!("the engine lacks the tables that it has last synced; {effect}"));
+            }
+            self.check(None, store.unmatch_mark());
+            return Ok(false);
+        };
+        if !self.choice.may_reach(&mark.manifest.covered) {
+            return Ok(false);
+        }
+        applier.load(None, replay.epochs(), &shared.state)?;
+        if mark.manifest.author.is_some_and(|author| author.is_checked) {
+            lock(&shared.state.ledger).proof.adopt();
+        }
+        let newest = store.newest().ok().flatten().map_or_else(Vec::new, |newest| newest.manifest().covered.clone());
+        self.choice.on_chosen(&mark.manifest.covered, &newest, false);
+        replica.continue_after(&mark.manifest, replay);
+        Ok(true)
     }
 
     /// Returns the checkpoints that the log may reach, from the newest on, each with the state of its streams.

@@ -11,6 +11,7 @@ mod fork_guard;
 mod futures;
 mod leadership_thread;
 mod loader;
+mod marker;
 mod options;
 mod owned_stream;
 mod retries;
@@ -53,12 +54,14 @@ use super::port::{CLAIM, SubmittingThread};
 use super::streams::StreamSet;
 use super::submits::SubmitPath;
 use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind};
+use crate::checkpoint::CheckpointAuthor;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
 use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use crate::logging::{Level, log};
 use crate::os::affinity::Cores;
 use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
+use crate::wire::engine::ProofStage;
 use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
 
 const ENDED: &str = "the takeover has ended; create a new takeover";
@@ -127,7 +130,7 @@ impl Takeover {
         ledger.audit.restore(standing);
         ledger.save_report.takes_requests = shared.options.checkpoints;
         if shared.options.checkpoints && shared.options.for_leadership().digest_every.is_some() {
-            ledger.proof.stage = crate::wire::engine::ProofStage::Able;
+            ledger.proof.stage = ProofStage::Able;
         }
         drop(ledger);
         Ok(Takeover(ForkGuard::new(shared)))
@@ -406,6 +409,14 @@ impl SharedTakeover {
         self.state.latencies.on_submit(stamp, &self.state.board, || {
             (self.options.times_all_threads || MAY_READ_CLOCK.get()).then(|| self.now())
         });
+    }
+
+    /// Returns this engine as the author of a checkpoint, once its history is known.
+    fn author(&self) -> Option<CheckpointAuthor> {
+        let ledger = lock(&self.state.ledger);
+        let is_checked = ledger.proof.stage == ProofStage::Proved;
+        let node = self.options.for_leadership().node;
+        (ledger.history != 0).then(|| CheckpointAuthor { history: ledger.history, node, is_checked })
     }
 
     fn is_overdue(&self) -> bool {

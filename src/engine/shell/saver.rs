@@ -12,9 +12,10 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::SharedTakeover;
+use super::marker::mark_if_due;
 use super::retries::RetryLog;
 use super::trial::Trial;
-use crate::checkpoint::{CheckpointAuthor, CheckpointWriter, READ_ONLY_REMEDY, SealedCheckpoint, is_path_error};
+use crate::checkpoint::{CheckpointWriter, READ_ONLY_REMEDY, SealedCheckpoint, is_path_error};
 use crate::client::ring::Replica;
 use crate::engine::applier::{Applier, DueSave};
 use crate::engine::lease::SAVE_TIMEOUTS;
@@ -208,7 +209,11 @@ impl Saver<'_> {
         let needs_trial = ledger.proof.needs_trial;
         drop(ledger);
         self.trial.store_failure(needs_trial, shared, replica);
-        is_halted || self.running.is_none() && !replica.has_ended() && self.begin_if_due(applier, replica)
+        if is_halted || replica.has_ended() {
+            return is_halted;
+        }
+        mark_if_due(shared, applier, replica, &mut self.retries);
+        self.running.is_none() && self.begin_if_due(applier, replica)
     }
 
     /// Returns whether a trial has begun.
@@ -309,15 +314,11 @@ impl Saver<'_> {
         let state = &self.shared.state;
         let ledger = lock(&state.ledger);
         let has_level = ledger.level == ClusterLevel::Own;
-        let history = ledger.history;
-        let stage = ledger.proof.stage;
+        let is_on_trial = ledger.proof.stage == ProofStage::Trying;
         drop(ledger);
-        let is_on_trial = stage == ProofStage::Trying;
         self.trial.digest = (has_level || is_on_trial).then(|| applier.present_digest(state)).flatten();
         if has_level {
-            let is_checked = stage == ProofStage::Proved;
-            let author = CheckpointAuthor { history, node: self.shared.options.for_leadership().node, is_checked };
-            writer.use_version_2((history != 0).then_some(author), self.trial.digest);
+            writer.use_version_2(self.shared.author(), self.trial.digest);
         }
         is_on_trial && self.trial.digest.is_some()
     }

@@ -7,9 +7,11 @@ use crate::lane::Platform;
 use crate::raft::Raft;
 use crate::types::{NodeId, NodeSet, ShardId};
 use crate::watermark::REGISTRY_SHARD;
-use crate::watermark::hints::EngineHints;
+use crate::watermark::hints::{ASKS_FOR_SAVE, EngineHints};
 use crate::wire::client::{HealthReport, Symptom};
-use crate::wire::engine::{AdvertisedAddress, EngineState, EngineSurvey, ProofStage, ProofSurvey};
+use crate::wire::engine::{
+    AdvertisedAddress, EngineCard, EngineState, EngineSurvey, MarkSurvey, ProofStage, ProofSurvey,
+};
 
 /// The entry of shard 0 that the checkpoint of an import covers. It stands for no record.
 const IMPORTED: u64 = 1;
@@ -54,6 +56,7 @@ impl<P: Platform> Context<P> {
         }
         if let Some(table) = self.streams.as_ref().map(|streams| &streams.table) {
             report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
+            report.note(Symptom::Outrun, table.hints.is_outrun.load(Ordering::Relaxed));
             report.note(Symptom::CheckpointLost, table.has_lost_checkpoint() && !table.has_damaged_checkpoint());
         }
     }
@@ -80,6 +83,38 @@ impl<P: Platform> Context<P> {
         let stages =
             peers.map(|it| (it.peer, it.card.proof)).chain([(self.options.node, self.engines.report.card.proof)]);
         ProofSurvey::new(stages.map(|(node, stage)| (node, ProofStage::from_number(stage))), keeps_records && has_none)
+    }
+
+    /// Returns the card of the own engine, with the node's part.
+    pub(crate) fn own_card(&self) -> EngineCard {
+        let hints = self.streams.as_ref().map(|streams| &streams.table.hints);
+        let fetched_bytes = hints.map_or(0, |hints| hints.fetched_bytes.load(Ordering::Relaxed));
+        let has_laggard = hints.is_some_and(|hints| hints.lanes_with_laggard.has_any()).into();
+        EngineCard { fetched_bytes, has_laggard, ..self.engines.report.card }
+    }
+
+    /// Returns the members whose card satisfies a condition.
+    fn cards_where(&self, members: NodeSet, is_wanted: impl Fn(&EngineCard) -> bool) -> NodeSet {
+        let peers = self.engines.notes.iter().filter(|it| is_wanted(&it.card)).map(|it| it.peer);
+        members.intersection(peers.chain(is_wanted(&self.own_card()).then_some(self.options.node)).collect())
+    }
+
+    pub(crate) fn survey_marks(&self, members: NodeSet, is_allowed: bool) -> MarkSurvey {
+        MarkSurvey {
+            marking: self.cards_where(members, |card| card.has_marked == 1),
+            asking: self.cards_where(members, |card| card.fetched_bytes == ASKS_FOR_SAVE),
+            is_allowed: is_allowed.into(),
+        }
+    }
+
+    /// Returns the peers that fetch a checkpoint, catch up after it, or wait for an engine that will save it for them.
+    /// Also returns the length of the longest of these checkpoints.
+    pub(crate) fn fetching_peers(&self, members: NodeSet) -> (NodeSet, u64) {
+        let has_source = !self.survey_marks(members, false).marking.is_empty();
+        let fetches = |card: &EngineCard| card.fetched_bytes > 0 && (card.fetched_bytes != ASKS_FOR_SAVE || has_source);
+        let peers = self.cards_where(members, fetches).without(self.options.node);
+        let lengths = self.engines.notes.iter().filter(|it| peers.contains(it.peer)).map(|it| it.card.fetched_bytes);
+        (peers, lengths.max().unwrap_or(0))
     }
 
     /// Returns the states of all engines.

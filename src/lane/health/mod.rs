@@ -12,6 +12,7 @@ mod journal;
 pub(super) mod space;
 pub(super) mod stall;
 mod streams;
+mod stretch;
 
 use core::time::Duration;
 

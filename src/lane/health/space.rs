@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use super::stretch::LogStretch;
 use crate::lane::context::Context;
 use crate::lane::shard::Shard;
 use crate::lane::{Observer, Platform};
@@ -18,6 +19,7 @@ pub(crate) struct SpaceWatch {
     has_reviewed: bool,
     /// The position of the shard whose charter was reviewed last.
     reviewed: usize,
+    stretch: LogStretch,
 }
 
 impl SpaceWatch {
@@ -41,6 +43,7 @@ impl SpaceWatch {
             |shard: &Shard| shard.keeper.is_for_machine() && shard.commit_samples.may_lack_commits(&shard.raft);
         cx.admission.misses_machine =
             cx.log.space().has_several_machines() && cx.timers.awake.iter().any(|at| is_missed(&shards[at]));
+        self.stretch.review(shards, cx);
         if !self.has_recovered(cx) {
             return;
         }

@@ -224,11 +224,12 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), cx.survey_engines(&first.raft).eligible);
     let impaired = cx.engines_where(|note| note.has_impaired_lane);
     let diverged_peers = cx.diverged_engines(&first.raft).without(cx.options.node);
+    let fetching_peers = cx.fetching_peers(first.raft.members().all());
+    let card = cx.own_card();
     let guess = moves::guess_home(&first.raft, cx);
     let (Some(streams), watch) = (&cx.streams, &mut cx.engines) else { return };
     let checkpoint = streams.table.saved(REGISTRY_SHARD).0;
-    let message =
-        EngineMessage::Note { note, checkpoint, progress: watch.report.pace.progress, card: watch.report.card };
+    let message = EngineMessage::Note { note, checkpoint, progress: watch.report.pace.progress, card };
     if watch.sent.is_none_or(|(sent, repeat_at)| sent != message || cx.now >= repeat_at) {
         watch.sent = Some((message, cx.now.plus(cx.options.election_timeout / 2)));
         watch.outgoing.extend(cx.connected_peers.connected().iter().map(|peer| (peer, message)));
@@ -237,16 +238,20 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     // The streams that a leading engine has left get its last records first.
     let home =
         leader.filter(|it| *it != cx.options.node && eligible.contains(*it) && note.state != EngineState::Leading);
+    let counts_mark = streams.table.hints.counts_mark.load(core::sync::atomic::Ordering::Relaxed);
     let is_absent = note.state == EngineState::Absent;
     let hints = PublishedHints {
         home: home.or(guess),
         eligible,
         impaired,
         is_absent,
-        wants_copy: is_absent || note.wants_copy,
+        // A node with a mark waits for its engine's return, because a copy costs a peer a whole checkpoint.
+        wants_copy: note.has_diverged || (is_absent || note.wants_copy) && !counts_mark,
         saves: note.saves,
         has_diverged: note.has_diverged,
         diverged_peers,
+        fetching_peers,
+        has_peer_laggard: watch.notes.iter().any(|it| it.card.has_laggard == 1),
     };
     if core::mem::replace(&mut watch.published, hints) != hints {
         streams.table.hints.publish(hints);
@@ -311,6 +316,8 @@ impl Shard {
         let members = self.raft.members();
         let awaits_first_save = self.keeper.awaits_first_save() && !cx.is_saved(self.id);
         let (serving, address) = cx.serving_engine(&self.raft).unzip();
+        let keeps_records = !self.keeper.drops_oldest();
+        let proofs = cx.survey_proofs(members.all(), keeps_records && !is_lost);
         LeaseAnswer {
             engines: cx.survey_engines(&self.raft),
             advice: cx.engines.save_requests.advice(is_lost).inviting(awaits_first_save),
@@ -323,7 +330,8 @@ impl Shard {
             address: address.unwrap_or_default(),
             record_bytes_max: cx.log.space().record_bytes_max(self.id).into(),
             level: cx.level.cluster as u64,
-            proofs: cx.survey_proofs(members.all(), !is_lost && !self.keeper.drops_oldest()),
+            proofs,
+            marks: cx.survey_marks(members.all(), keeps_records && !proofs.is_first() && members.voters.len() > 1),
         }
     }
 }

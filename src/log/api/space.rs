@@ -82,6 +82,12 @@ impl<D: Disk> Log<D> {
         self.keeper.expect_engine();
     }
 
+    /// Lets the log exceed its capacity by this length before it overwrites a segment. That leaves no more room for
+    /// needed entries, and has no effect on a device. After a smaller value, the log deletes its oldest segments.
+    pub(crate) fn stretch_by(&mut self, bytes: u64) {
+        self.writer.stretch_by(bytes);
+    }
+
     /// Returns whether a leader can append an entry with this payload now. Room for votes stays free, and so does an
     /// eighth of the log. Followers batch the same records differently, which may take more blocks, and must not be
     /// full before their leader. Without space for another segment, that is an eighth of the existing ones.
@@ -148,6 +154,7 @@ impl<D: Disk> Log<D> {
             self.writer.keep_from(needed);
         }
         self.writer.discard_unused(&mut self.disk);
+        self.writer.stretch(&mut self.disk);
         match self.keeper.reclaim_step(self.writer.head()) {
             Some(ReclaimStep::CopyBases) => {
                 self.keeper.copy_bases(&mut self.writer, &mut self.disk, &mut self.shards, state_of, sink)

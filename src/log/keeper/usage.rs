@@ -2,7 +2,7 @@
 
 use crate::log::keeper::view::SpaceView;
 use crate::log::shards::ShardLog;
-use crate::types::ShardId;
+use crate::types::{Index, ShardId};
 
 /// Used and allowed length of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,6 +98,18 @@ impl SpaceView<'_> {
         let log = &self.shards.logs[self.shards.position_of(shard)];
         let old = self.head().next.segment.checked_sub(self.head().segments_allowed().div_ceil(4) as u32);
         old.and_then(|old| log.last_through_segment(old)).is_some_and(|last| log.retention.droppable() < last.index)
+    }
+
+    /// Returns whether an entry is dropped, or about half of the capacity was written after it.
+    pub(crate) fn is_in_older_half(&self, shard: ShardId, index: Index) -> bool {
+        let log = &self.shards.logs[self.shards.position_of(shard)];
+        let old = self.head().next.segment.checked_sub(self.head().segments_allowed().div_ceil(2) as u32);
+        index <= old.and_then(|old| log.last_through_segment(old)).unwrap_or(log.before).index
+    }
+
+    /// Returns the length of the segments beyond the capacity.
+    pub(crate) fn stretched_bytes(&self) -> u64 {
+        (self.head().segments() * self.head().segment_bytes).saturating_sub(self.head().total_bytes())
     }
 
     /// Returns a shard with a needed entry in the oldest segment that is needed, unless that is the current one.

@@ -194,6 +194,37 @@ fn lower_capacity_deletes_unused_segments_first_and_then_the_oldest() {
 }
 
 #[test]
+fn stretched_log_keeps_more_entries_without_more_room_and_shrinks_again() {
+    let mut log = reopen(&new_log(), 4);
+    write_segments(&mut log, 6);
+    let first = log.first(ShardId(1));
+    log.stretch_by(3 * SEGMENT_BYTES);
+    write_segments(&mut log, 2);
+    assert_eq!(log.first(ShardId(1)), first);
+    write_segments(&mut log, 6);
+    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (7, 4 * SEGMENT_BYTES));
+    assert_eq!(reopen(&log, 4).first(ShardId(1)), log.first(ShardId(1)));
+    log.stretch_by(0);
+    write_segments(&mut log, 1);
+    assert_eq!(log.disk().image.0.len(), 4);
+}
+
+#[test]
+fn stretch_ends_at_a_full_filesystem() {
+    let mut log = reopen(&new_log(), 4);
+    write_segments(&mut log, 6);
+    log.stretch_by(8 * SEGMENT_BYTES);
+    write_segments(&mut log, 2);
+    let segments = log.disk().image.0.len();
+    log.disk_mut().no_space = true;
+    write_segments(&mut log, 6);
+    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (segments, 4 * SEGMENT_BYTES));
+    log.stretch_by(0);
+    write_segments(&mut log, 3);
+    assert!(log.disk().image.0.len() == 4 && log.writer.head().no_space.is_none());
+}
+
+#[test]
 fn smallest_pool_writes_indexes() {
     let mut log = empty(&BufferPool::new(crate::log::POOL_CHUNKS_MIN));
     // Each batch takes 4 KiB of memory, so the first ones leave it.

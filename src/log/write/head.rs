@@ -76,6 +76,8 @@ pub(in crate::log) struct WriteHead {
     /// Bytes kept free at the end of the last segment for copies of all votes and bases.
     copy_reserve_bytes: u64,
     pub(in crate::log) segments_max: u64,
+    /// The number of further segments in which the log keeps entries that it may drop.
+    pub(super) stretch: u64,
     /// Whether the whole log is created in advance.
     preallocate: bool,
     /// The existing segments, which have no gaps: from `first` on, up to the one before `end`.
@@ -138,6 +140,7 @@ impl WriteHead {
             copy_reserve_bytes: copies_bytes(options.shards.len(), options.base_state_bytes, disk.block_bytes())
                 .min(disk.segment_bytes() / 4),
             segments_max: options.segments_max.min(u64::from(u32::MAX)),
+            stretch: 0,
             preallocate: options.preallocate,
             first,
             end: first + segments.len() as u64,
@@ -173,7 +176,7 @@ impl WriteHead {
     /// Requests another segment if the log needs one. Requests one at a time, in order.
     pub(super) fn create_segments(&mut self, disk: &mut impl Disk) {
         let is_due = self.preallocate || self.needs_segment() || self.no_space.is_some();
-        let is_wanted = is_due && !self.has_all_segments();
+        let is_wanted = is_due && !self.has_all_segments() || self.needs_segment() && self.may_stretch();
         if !self.is_creating && (is_wanted || !self.has_segment()) {
             self.is_creating = true;
             disk.create_segment(SegmentId(self.end), None);
@@ -185,7 +188,19 @@ impl WriteHead {
         if self.is_creating {
             return self.is_delayed && self.end <= u64::from(self.next.segment) + 1;
         }
-        self.needs_segment() && self.has_all_segments() || self.is_damaged() || self.has_surplus()
+        self.needs_segment() && self.has_all_segments() && !self.may_stretch()
+            || self.is_damaged()
+            || self.has_surplus()
+    }
+
+    /// Returns whether a new segment may spare the oldest one, which the log could overwrite and has not given up.
+    #[inline]
+    pub(super) fn may_stretch(&self) -> bool {
+        self.stretch > 0
+            && self.can_discard
+            && self.no_space.is_none()
+            && self.segments() < self.segments_max + self.stretch
+            && (u64::from(self.begins_with)..self.needed.into()).contains(&self.first)
     }
 
     /// Makes the oldest segment the newest one, or deletes it if the log has too many.
@@ -215,9 +230,9 @@ impl WriteHead {
         }
     }
 
-    /// Returns whether the log has segments to delete, because its capacity was lowered.
+    /// Returns whether the log has segments to delete, because its capacity or its stretch was lowered.
     fn has_surplus(&self) -> bool {
-        self.segments() > self.segments_max && self.can_discard
+        self.segments() > self.segments_max + self.stretch && self.can_discard
     }
 
     /// Returns whether no segment is ready after the current one, and none is being created.
@@ -242,8 +257,8 @@ impl WriteHead {
 
     pub(super) fn segment_created(&mut self, segment: SegmentId, disk: &mut impl Disk) {
         assert!(self.is_creating && segment.0 == self.end, "a disk creates the segment that was requested");
-        // An overwritten segment does not show that there is space again.
-        if !self.is_overwriting || self.segments_fitting.is_none() {
+        // An overwritten segment does not show that there is space again. A log with all its segments needs none.
+        if !self.is_overwriting || self.segments_fitting.is_none_or(|fitting| fitting >= self.segments_max) {
             (self.no_space, self.segments_fitting) = (None, None);
         }
         (self.is_creating, self.is_delayed, self.is_overwriting) = (false, false, false);
@@ -267,7 +282,7 @@ impl WriteHead {
 
     /// Returns the number of segments that the options and the filesystem allow.
     pub(in crate::log) fn segments_allowed(&self) -> u64 {
-        self.segments_fitting.unwrap_or(self.segments_max)
+        self.segments_fitting.map_or(self.segments_max, |fitting| fitting.min(self.segments_max))
     }
 
     /// Returns the block of a batch. Its length on disk is a multiple of that.

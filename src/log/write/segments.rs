@@ -12,6 +12,18 @@ impl BatchWriter {
         self.head.create_segments(disk);
     }
 
+    pub(in crate::log) fn stretch_by(&mut self, bytes: u64) {
+        self.head.stretch = (bytes / self.head.segment_bytes).min(u32::MAX.into());
+    }
+
+    /// Requests a segment beyond the capacity if the log needs one, and may keep its oldest segment.
+    #[inline]
+    pub(in crate::log) fn stretch(&mut self, disk: &mut impl Disk) {
+        if self.head.may_stretch() {
+            self.head.create_segments(disk);
+        }
+    }
+
     pub(in crate::log) fn note_segment_created(&mut self, disk: &mut impl Disk, segment: SegmentId) {
         self.head.segment_created(segment, disk);
         self.head.check_segment_numbers().unwrap_or_else(|error| self.fail(error));

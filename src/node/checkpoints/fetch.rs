@@ -6,6 +6,8 @@ use std::fmt;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
@@ -40,6 +42,8 @@ pub(super) struct Fetcher {
     identity: Identity,
     peers: Vec<(NodeId, Address)>,
     authors: AuthorRule,
+    /// The length of the checkpoint in the last transfer that has begun.
+    pub(super) begun_bytes: Arc<AtomicU64>,
     store: CheckpointStore,
     security: Option<SharedSecurity>,
     /// The tag and manifest of each peer's last checkpoint that arrived damaged, and the error. It is fetched once.
@@ -88,6 +92,7 @@ impl Fetcher {
             identity,
             peers,
             authors: AuthorRule::default(),
+            begun_bytes: Arc::default(),
             store,
             security,
             damaged: BTreeMap::new(),
@@ -205,6 +210,7 @@ impl Fetcher {
         }
         let transfer =
             CheckpointTransfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
+        self.begun_bytes.store(manifest.files.iter().map(|file| file.len_bytes).sum(), Ordering::Relaxed);
         for (at, len_bytes, path) in transfer.missing() {
             if !source.fetch_file(at as u32 + 1, len_bytes, &path, pause)? {
                 return Ok(Attempt::Stopped);

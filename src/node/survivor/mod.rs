@@ -281,6 +281,13 @@ fn choose_checkpoint(
     if dropped.iter().all(|index| *index == Index::ZERO) {
         return Ok(None);
     }
+    if store.is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
+        return Err(
+            "the log has dropped entries that only the engine's own tables hold. Back up a running node instead. \
+                    If the cluster is lost, keep these tables, and begin a new cluster with `plimsoll import`"
+                .to_owned(),
+        );
+    }
     let found = if problems.is_empty() { "there is none".to_owned() } else { problems.join("; ") };
     Err(format!(
         "the log has dropped entries, and no checkpoint covers them: {found}. Give the data directory with the \

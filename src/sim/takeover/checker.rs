@@ -42,6 +42,7 @@ pub(super) struct RecordingEngine {
     pub(super) records: u64,
     pub(super) pins_views: bool,
     pub(super) refuses_load: bool,
+    pub(super) syncs_tables: bool,
     /// The digest of the tables. Each record adds 1 to its value.
     pub(super) digest: Option<TableDigest>,
     /// The answer to `last_bookmark`.
@@ -98,6 +99,10 @@ impl Engine for RecordingEngine {
 
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
         self.record(EngineCall::StoreBookmark(bookmark))
+    }
+
+    fn sync_tables(&mut self) -> io::Result<bool> {
+        Ok(self.syncs_tables)
     }
 
     fn load(&mut self, _: Option<&Path>) -> io::Result<()> {

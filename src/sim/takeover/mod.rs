@@ -10,6 +10,7 @@ mod checker;
 mod connection;
 mod divergence;
 mod lanes;
+mod marks;
 mod mishaps;
 mod process;
 mod rack;
@@ -28,6 +29,7 @@ pub(super) use self::backups::BackupRun;
 use self::checker::TakeoverChecker;
 use self::divergence::TableFlaws;
 pub(super) use self::lanes::LaneSimulators;
+use self::marks::SimMarks;
 use self::mishaps::LastMishap;
 use self::process::{CONNECTIONS, EngineProcess};
 pub use self::rack::{RackFigures, measure_rack};
@@ -98,6 +100,7 @@ struct TakeoverWorld {
     /// The number of versions among the engines' digests. With 0, the engines have no digests.
     digest_versions: usize,
     flaws: TableFlaws,
+    marks: SimMarks,
     /// The node whose disk has no room for checkpoints.
     without_checkpoints: Option<usize>,
 }
@@ -197,7 +200,7 @@ impl SimTakeovers {
         let mut checkpoints = SavedCheckpoints::default();
         checkpoints.insert(vec![plan.age.last.index; plan.shards as usize], SavedTables::new(0, &plan.age.replica(0)));
         let rejected_ppm = *random.pick(&[0, 10_000, 100_000]);
-        SimTakeovers {
+        let mut takeovers = SimTakeovers {
             processes: (0..nodes).map(|_| None).collect(),
             world: TakeoverWorld {
                 first_client,
@@ -213,6 +216,7 @@ impl SimTakeovers {
                 slow: None,
                 digest_versions: *Random::new(plan.seed ^ 0x6469_6765).pick(&[0, 0, 0, 1, 1, 1, 2]),
                 flaws: TableFlaws::default(),
+                marks: SimMarks::new(plan.lanes == 1 && Random::new(plan.seed ^ 0x6d61_726b).chance(700_000)),
                 without_checkpoints: None,
             },
             is_embedded: random.chance(600_000),
@@ -224,7 +228,9 @@ impl SimTakeovers {
             away_until_ns: vec![0; nodes],
             stillness: None,
             away: None,
-        }
+        };
+        takeovers.world.marks.are_used &= takeovers.world.is_durable;
+        takeovers
     }
 
     /// Whether the event is for an engine.
@@ -346,11 +352,18 @@ impl SimTakeovers {
         self.world.flaws.mark_of(node)
     }
 
+    /// Returns the checkpoint that each node can give to a peer.
+    pub(super) fn served(&self, env: &Environment) -> Vec<Vec<Index>> {
+        let counted = env.oracle.checkpoints.iter().enumerate();
+        counted.map(|(node, counted)| self.world.marks.served(node, counted).to_vec()).collect()
+    }
+
     /// Notes the checkpoint that a node has fetched. It may be merged from the node's own checkpoint and a peer's.
     pub(super) fn on_fetched(&mut self, env: &Environment, node: usize, source: usize, fetched: &[Index]) {
         if !self.processes.is_empty() {
-            let all = &env.oracle.checkpoints;
-            self.world.checkpoints.merge(fetched, &all[node], all);
+            let all = &self.served(env);
+            self.world.checkpoints.merge(fetched, &env.oracle.checkpoints[node], all);
+            self.world.marks.on_checkpoint(node, fetched);
             let flaws = &mut self.world.flaws;
             flaws.on_checkpoint(node, fetched, flaws.is_in_checkpoint(source, &all[source]));
         }

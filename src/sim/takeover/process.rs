@@ -12,6 +12,7 @@ use crate::engine::applier::{Applier, DueSave, StoredTables, TakeoverState, Tria
 use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::ledger::ApplierTask;
 use crate::engine::locks::lock;
+use crate::engine::marks::MarkEnd;
 use crate::engine::news::DecidedRecords;
 use crate::engine::options::LeadershipOptions;
 use crate::engine::origins::OriginChoice;
@@ -23,6 +24,7 @@ use crate::engine::submits::SubmitPath;
 use crate::engine::{Bookmark, SubmitFate, TableDigest};
 use crate::sim::environment::Environment;
 use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::watermark::need::covers;
 use crate::wire::client::{Reply, Request, SaveProblem};
 use crate::wire::engine::ProofStage;
 
@@ -74,6 +76,8 @@ pub(super) struct EngineProcess {
     toggle_ppm: u32,
     deferred_bytes_max: usize,
     pub(super) tables: SimTables,
+    /// The last bookmark that the engine has got.
+    flushed: Bookmark,
     /// The submitted records without a final fate.
     pub(super) pending: Vec<Stamp>,
     /// The apply thread does not run before this time.
@@ -95,7 +99,12 @@ impl EngineProcess {
         let covered = &env.oracle.checkpoints[node];
         let (bookmark, applied) = world.stored[node];
         let bookmark = world.is_durable.then_some(bookmark);
-        let engine = RecordingEngine { pins_views: world.pins_views, bookmark, ..RecordingEngine::default() };
+        let engine = RecordingEngine {
+            pins_views: world.pins_views,
+            syncs_tables: world.marks.are_used,
+            bookmark,
+            ..RecordingEngine::default()
+        };
         let mut process = EngineProcess {
             id: env.random.draw(),
             node,
@@ -113,6 +122,7 @@ impl EngineProcess {
             toggle_ppm: *env.random.pick(&[0, 0, 20_000, 200_000]),
             deferred_bytes_max,
             tables: SimTables::with_records(applied),
+            flushed: bookmark.unwrap_or_default(),
             pending: Vec::new(),
             stalled_until_ns: 0,
             frozen_until_ns: 0,
@@ -124,6 +134,9 @@ impl EngineProcess {
         ledger.save_report.takes_requests = ledger.saves;
         ledger.audit.restore(world.flaws.mark_of(node));
         ledger.history = HISTORY;
+        if world.marks.is_mark(node, &env.oracle.checkpoints[node]) {
+            process.applier.saves.marks.restore(&env.oracle.checkpoints[node], &mut ledger);
+        }
         if ledger.saves && options.digest_every.is_some() {
             ledger.proof.stage = ProofStage::Able;
         }
@@ -341,6 +354,9 @@ impl EngineProcess {
         }
         self.applier.announce(&self.state)?;
         self.check_calls(world)?;
+        if env.plan.needs_checkpoints() && !self.replica.is_compacted() {
+            self.mark_if_due(env, world);
+        }
         let may_save = env.plan.needs_checkpoints() && self.saving.is_none() && !self.replica.is_compacted();
         if may_save
             && let Some(due) = self.applier.due_save(Time(env.now_ns), &self.state, crate::engine::Engine::prepare_save)
@@ -367,11 +383,33 @@ impl EngineProcess {
         Ok(())
     }
 
+    fn mark_if_due(&mut self, env: &mut Environment, world: &mut TakeoverWorld) {
+        let Some(synced) = self.applier.sync_if_due(Time(env.now_ns), &self.state) else { return };
+        let end = match synced {
+            Ok(true) if fails(env, world) || world.without_checkpoints == Some(self.node) => {
+                *env.random.pick(&[MarkEnd::Postponed, MarkEnd::Failed])
+            }
+            Ok(true) => MarkEnd::Marked,
+            _ => MarkEnd::Declined,
+        };
+        let read = &self.replica.read;
+        let counted = &mut env.oracle.checkpoints[self.node];
+        if end == MarkEnd::Marked && covers(read, counted) && !covers(counted, read) {
+            world.stored[self.node] = (self.flushed, self.tables.applied);
+            world.marks.on_mark(self.node, counted, read);
+            world.checkpoints.insert(read.clone(), SavedTables::new(self.tables.applied, &self.replica.replay));
+            counted.clone_from(read);
+            env.oracle.counts.marks += 1;
+        }
+        self.state.begin(ApplierTask::Applying);
+        self.applier.saves.marks.end(Time(env.now_ns), end, &mut lock(&self.state.ledger));
+    }
+
     /// Follows an operator's order. Returns whether the engine is halted.
     fn run_resync(&mut self, env: &Environment, world: &TakeoverWorld) -> Result<bool, String> {
         let task = self.resync.step(self.saving.is_some(), &mut self.applier, &self.state)?;
         if let ResyncTask::Load(order) = task {
-            let newest = &env.oracle.checkpoints[self.node];
+            let newest = world.marks.served(self.node, &env.oracle.checkpoints[self.node]);
             let replica = SimReplica::resume(newest, world.checkpoints.get(newest), self.deferred_bytes_max);
             if self.resync.load(order, None, replica.replay.epochs(), &mut self.applier, &self.state)? {
                 self.replica = replica;
@@ -415,8 +453,12 @@ impl EngineProcess {
         }
         let end = if has_failed {
             *env.random.pick(&[SaveEnd::Postponed, SaveEnd::Failed(SaveProblem::NoSpace)])
-        } else if save.covered.iter().zip(&env.oracle.checkpoints[self.node]).all(|(own, newest)| own >= newest) {
-            env.oracle.checkpoints[self.node].clone_from(&save.covered);
+        } else if covers(&save.covered, world.marks.served(self.node, &env.oracle.checkpoints[self.node])) {
+            // A later mark goes on counting.
+            if covers(&save.covered, &env.oracle.checkpoints[self.node]) {
+                env.oracle.checkpoints[self.node].clone_from(&save.covered);
+            }
+            world.marks.on_checkpoint(self.node, &save.covered);
             world.flaws.on_checkpoint(self.node, &save.covered, save.is_wrong);
             world.checkpoints.insert(save.covered, save.tables);
             env.oracle.counts.checkpoints += 1;
@@ -437,11 +479,18 @@ impl EngineProcess {
         for covered in world.kept[self.node].iter().chain([&beginning]).filter(|it| self.origins.may_reach(it)) {
             origins.push(SimReplica::resume(covered, world.checkpoints.get(covered), self.deferred_bytes_max));
         }
+        let has_tables = |it: &SimReplica| {
+            self.applier.keeps_tables(it.replay.epochs()) || !world.marks.is_mark(self.node, &it.resumed)
+        };
+        if origins.first().is_some_and(|it| it.resumed == newest && !has_tables(it)) {
+            return Err("its tables do not reach its mark".to_owned());
+        }
+        origins.retain(has_tables);
         OriginChoice::rank(&mut origins, |replica| self.applier.keeps_tables(replica.replay.epochs()));
         let count = origins.len();
         for (refused, replica) in origins.into_iter().enumerate() {
             self.applier.leave_tables(&self.state)?;
-            self.applier.engine.refuses_load = refused + 1 < count && fails(env, world);
+            self.applier.engine.refuses_load = refused + 1 < count && !world.marks.are_used && fails(env, world);
             let loaded = self.applier.load(None, replica.replay.epochs(), &self.state);
             // An engine that keeps its tables is not asked to load, and must not refuse a later resync instead.
             self.applier.engine.refuses_load = false;
@@ -458,7 +507,13 @@ impl EngineProcess {
     fn check_calls(&mut self, world: &mut TakeoverWorld) -> Result<(), String> {
         for call in self.applier.engine.calls.drain(..) {
             world.checker.on_call(self.id, &mut self.tables, call)?;
+            if let EngineCall::StoreBookmark(bookmark) = call {
+                self.flushed = bookmark;
+            }
             match call {
+                EngineCall::Load if world.marks.is_mark(self.node, &self.replica.resumed) => {
+                    return Err("it loads a mark".to_owned());
+                }
                 EngineCall::Load => {
                     self.tables.applied = world.checkpoints.get(&self.replica.resumed).applied;
                     world.stored[self.node] = (Bookmark::default(), 0);

@@ -123,6 +123,8 @@ pub(crate) enum Symptom {
     TriesCheckpoint = 11,
     /// The node's engine knows of a load that has given the saved digest.
     HasProof = 12,
+    /// The node has fetched a checkpoint, and the leader has dropped the entries after it too soon.
+    Outrun = 13,
 }
 
 impl From<SaveProblem> for Symptom {

@@ -17,7 +17,8 @@ use super::{LEASE, PaceReport, Reply, RequestRow, ResyncOrder, ResyncReceipt, Sa
 use crate::types::{ClusterLevel, Index, NodeSet};
 use crate::wire::DecodeError;
 use crate::wire::engine::{
-    AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey, ProofSurvey,
+    AdvertisedAddress, DigestRound, DigestTally, EngineCard, EngineFigures, EngineNote, EngineSurvey, MarkSurvey,
+    ProofSurvey,
 };
 
 /// The body of a lease, without its last zeros.
@@ -59,6 +60,7 @@ pub(crate) struct LeaseAnswer {
     /// The cluster's level. 0 from a node of 0.1.3.
     pub(crate) level: u64,
     pub(crate) proofs: ProofSurvey,
+    pub(crate) marks: MarkSurvey,
 }
 
 /// The terms on which an engine holds its lease.

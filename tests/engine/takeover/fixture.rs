@@ -63,6 +63,9 @@ pub(super) struct Observed {
     pub(super) lacks_space: bool,
     /// `Some` in an engine with durable tables.
     pub(super) bookmark: Option<Bookmark>,
+    /// The number of syncs, in an engine that makes marks.
+    pub(super) syncs: Option<u32>,
+    pub(super) fails_syncs: bool,
     /// Calls of this function do not return.
     pub(super) blocks: Option<&'static str>,
     /// Whether a call is being blocked.
@@ -170,6 +173,15 @@ impl Engine for Counter {
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
         self.0.lock().unwrap().bookmark = Some(bookmark);
         Ok(())
+    }
+
+    fn sync_tables(&mut self) -> io::Result<bool> {
+        let mut observed = self.0.lock().unwrap();
+        if observed.fails_syncs {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        observed.syncs = observed.syncs.map(|syncs| syncs + 1);
+        Ok(observed.syncs.is_some())
     }
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {

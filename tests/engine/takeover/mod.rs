@@ -32,6 +32,7 @@ mod host;
 mod import;
 mod lost_logs;
 mod many_streams;
+mod marks;
 mod moments;
 mod origins;
 mod owned;
