@@ -129,6 +129,7 @@ class RocksTables : public plimsoll::Engine {
         options.wait = waits;
         options.allow_write_stall = true;
         std::vector<rocksdb::ColumnFamilyHandle *> all;
+        all.reserve(handles_.size());
         for (const auto &handle : handles_) all.push_back(handle.get());
         check(db_->Flush(options, all));
     }

@@ -238,8 +238,8 @@ impl Copy<'_> {
         self.copy_entries(output, shard, end)
     }
 
-    /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries. An engine that makes
-    /// marks saves one only on request.
+    /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries. An engine that
+    /// makes marks saves one only on request.
     fn explain_uncovered(&mut self, shard: ShardId, dropped: Index) -> Failure {
         let newest = self.checkpoints.and_then(|store| store.newest().ok().flatten());
         if newest.is_some_and(|newest| newest.covered(shard) >= dropped) {

@@ -9,7 +9,7 @@
 //! the mark renames it to `mark.unmatched`. It then lets the log drop nothing, but the right tables can still use it.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 
 use rustix::fs::{Mode, OFlags};
@@ -127,12 +127,14 @@ impl CheckpointStore {
         [MARK, UNMATCHED].map(|name| self.directory.join(name).symlink_metadata().ok().map(version))
     }
 
-    /// Keeps the mark from counting, because the engine's tables do not reach it or are about to be replaced.
-    pub(crate) fn unmatch_mark(&self) -> io::Result<()> {
+    /// Keeps the mark from counting, because the engine's tables do not reach it or are about to be replaced. Returns
+    /// whether there was such a mark.
+    pub(crate) fn unmatch_mark(&self) -> io::Result<bool> {
         let path = self.directory.join(MARK);
-        match fs::rename(&path, self.directory.join(UNMATCHED)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            renamed => renamed.at("rename", &path).and_then(|()| self.sync()),
+        if path.symlink_metadata().is_err() {
+            return Ok(false);
         }
+        fs::rename(&path, self.directory.join(UNMATCHED)).at("rename", &path)?;
+        self.sync().map(|()| true)
     }
 }

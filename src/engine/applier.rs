@@ -1,11 +1,12 @@
 //! Calls the engine: decides the order of the callbacks. Holds no lock during a callback.
 
-use std::io;
-use std::path::Path;
+mod checkpoints;
+
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
 
+pub(crate) use self::checkpoints::{DueSave, StoredTables, TrialEnd};
 use super::batch::{ApplyHalt, ApplyProgress, BatchCollector, BatchMemory, SafeRecords};
 use super::brake::SubmitAllowance;
 use super::fates::FateBoard;
@@ -14,16 +15,15 @@ use super::ledger::{ApplierTask, Ledger, StopCall};
 use super::locks::lock;
 use super::options::LeadershipOptions;
 use super::port::StreamPort;
-use super::proof::Clearance;
 use super::saves::SaveSchedule;
 use super::submits::SubmitPath;
-use super::{Bookmark, Engine, PinnedView, StopCause, SubmitRefusal, TableDigest, TakeoverError, TakeoverErrorKind};
+use super::{Bookmark, Engine, StopCause, SubmitRefusal, TakeoverError, TakeoverErrorKind};
 use crate::log::bundle::Bundle;
 use crate::ring::trace::ApplyTrace;
-use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::types::{Epoch, Index, ShardId, Stamp};
 use crate::watermark::EpochState;
 use crate::watermark::replay::ReplayQueue;
-use crate::wire::engine::{DigestRound, ProofStage};
+use crate::wire::engine::DigestRound;
 
 /// The state that an applier shares with the rest of its takeover.
 pub(crate) struct TakeoverState<P: StreamPort> {
@@ -34,33 +34,6 @@ pub(crate) struct TakeoverState<P: StreamPort> {
     pub(super) progress: CachePadded<ApplyProgress>,
     pub(super) allowance: CachePadded<SubmitAllowance>,
     pub(crate) latencies: SafeLatencies,
-}
-
-/// A checkpoint that is due now.
-pub(crate) enum DueSave {
-    /// The result of `prepare_save`. Another thread writes the view.
-    Pinned(io::Result<PinnedView>),
-    /// The caller runs `save`.
-    Blocking,
-    /// It fails, because the trial of the cluster's first checkpoint has failed.
-    Refused,
-}
-
-/// The result of a load on trial.
-pub(crate) enum TrialEnd {
-    Passed,
-    /// The tables are not those that were saved, as the text says. The engine must not be used again.
-    Failed(String),
-    /// The load has failed for this reason, and must be repeated.
-    Again(String),
-}
-
-/// The tables of a checkpoint.
-#[derive(Clone, Copy)]
-pub(crate) struct StoredTables<'a> {
-    pub(crate) directory: &'a Path,
-    /// The digest that the tables had when they were saved.
-    pub(crate) digest: Option<TableDigest>,
 }
 
 impl<P: StreamPort> TakeoverState<P> {
@@ -108,6 +81,8 @@ pub(crate) struct Applier<E> {
     has_bundles: bool,
     /// Whether the options allow calls of `digest_tables`.
     takes_digests: bool,
+    /// Pauses after a digest of loaded tables was postponed this many times before. Returns false to give up.
+    pub(crate) await_digest: fn(u32) -> bool,
     /// The first epoch whose end was not passed to the engine.
     epoch: Epoch,
     /// Whether nothing was applied since the last load.
@@ -143,6 +118,7 @@ impl<E: Engine> Applier<E> {
             streams: options.bundled_streams.unwrap_or(options.streams),
             has_bundles: options.bundled_streams.is_some(),
             takes_digests: options.digest_every.is_some(),
+            await_digest: |_| false,
             epoch: Epoch(0),
             has_loaded: false,
             announced: None,
@@ -206,79 +182,6 @@ impl<E: Engine> Applier<E> {
     pub(crate) fn leave_tables(&mut self, state: &TakeoverState<impl StreamPort>) -> Result<(), TakeoverError> {
         lock(&state.ledger).leave_tables(&state.streams);
         self.stop_leading(state)
-    }
-
-    /// Replaces the tables by a checkpoint, or by empty tables. `epochs` is the state of the checkpoint's replica.
-    /// Keeps durable tables that hold all records of the checkpoint. After an error, only another load may follow.
-    pub(crate) fn load(
-        &mut self,
-        tables: Option<StoredTables<'_>>,
-        epochs: &EpochState,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> Result<(), TakeoverError> {
-        assert_eq!(self.announced, None, "the tables of a leading engine are replaced");
-        lock(&state.ledger).has_claim |= has_claim(epochs);
-        if !self.keeps_tables(epochs) {
-            self.ahead_until = None;
-            lock(&state.ledger).audit.on_load();
-            let loaded = self.engine.load(tables.map(|tables| tables.directory));
-            loaded.map_err(|error| TakeoverError::of_function("load", &error))?;
-            tables.and_then(|tables| tables.digest).map_or(Ok(()), |saved| self.check_loaded(saved, state))?;
-            self.flushed = Bookmark::default();
-        }
-        self.epoch = replayable(epochs).epoch;
-        self.has_loaded = true;
-        let mut ledger = lock(&state.ledger);
-        epochs.registry().closed_epochs().for_each(|last| ledger.note_epoch_end(last));
-        ledger.give_up_before(self.epoch);
-        Ok(())
-    }
-
-    /// Replaces the tables by a checkpoint that was just saved from them. Empties them first, so that a table which
-    /// the checkpoint lacks does not simply stay.
-    pub(crate) fn load_on_trial(
-        &mut self,
-        tables: StoredTables<'_>,
-        epochs: &EpochState,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> TrialEnd {
-        match self.load(None, epochs, state).and_then(|()| self.load(Some(tables), epochs, state)) {
-            Ok(()) => TrialEnd::Passed,
-            Err(error) if lock(&state.ledger).proof.stage == ProofStage::Failed => TrialEnd::Failed(error.to_string()),
-            Err(error) => TrialEnd::Again(error.to_string()),
-        }
-    }
-
-    /// Fails if the tables that were just loaded are not the tables that were saved.
-    fn check_loaded(
-        &mut self,
-        saved: TableDigest,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> Result<(), TakeoverError> {
-        let Some(loaded) = self.present_digest(state).filter(|it| it.version == saved.version) else { return Ok(()) };
-        lock(&state.ledger).proof.on_loaded(loaded == saved);
-        if loaded == saved {
-            return Ok(());
-        }
-        Err(TakeoverErrorKind::Engine.error(format!(
-            "the engine's tables have the digest {:016x} after `load`, but had {:016x} when they were saved: `save` or \
-             `load` leaves something out, or `digest_tables` needs a mend and a new version",
-            loaded.value, saved.value
-        )))
-    }
-
-    /// Returns the digest of the tables as they are, if the engine supplies one.
-    pub(crate) fn present_digest(&mut self, state: &TakeoverState<impl StreamPort>) -> Option<TableDigest> {
-        if !self.takes_digests || lock(&state.ledger).audit.is_off {
-            return None;
-        }
-        state.count_step();
-        let answer = self.engine.digest_tables();
-        state.count_step();
-        if let Ok(None) = answer {
-            lock(&state.ledger).audit.on_digest(DigestRound::default(), Ok(None));
-        }
-        answer.ok().flatten()
     }
 
     /// Applies the safe records of `replay`, and the bundles that it has passed. `read` has the last entry of each
@@ -519,72 +422,5 @@ impl<E: Engine> Applier<E> {
         let stopped = self.engine.stop_leading(cause);
         lock(&state.ledger).stop_call = None;
         stopped.map_err(|error| TakeoverError::of_function("stop_leading", &error))
-    }
-
-    /// Lets the engine sync its tables if a mark is due, and returns its answer. The caller writes the mark before it
-    /// reads on, and tells the schedule of the end.
-    #[inline]
-    pub(crate) fn sync_if_due(
-        &mut self,
-        now: Time,
-        state: &TakeoverState<impl StreamPort>,
-    ) -> Option<io::Result<bool>> {
-        if !self.saves.marks.is_possible {
-            return None;
-        }
-        let mut ledger = lock(&state.ledger);
-        // A mark is of use only to tables whose bookmark reaches it.
-        let is_flushed = Some(self.flushed.stamp) >= ledger.applied() && self.flushed.history == ledger.history;
-        if !is_flushed || !self.saves.marks.is_due(now, &ledger) {
-            return None;
-        }
-        ledger.task = ApplierTask::Saving;
-        drop(ledger);
-        Some(self.engine.sync_tables())
-    }
-
-    /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.
-    /// `prepare` asks the engine for a view. If the engine is halted afterwards, the checkpoint must pass
-    /// [`Applier::load_on_trial`] before it counts.
-    pub(crate) fn due_save(
-        &mut self,
-        now: Time,
-        state: &TakeoverState<impl StreamPort>,
-        mut prepare: impl FnMut(&mut E) -> io::Result<Option<PinnedView>>,
-    ) -> Option<DueSave> {
-        let mut ledger = lock(&state.ledger);
-        let clearance = self.saves.clear(now, &mut ledger);
-        let is_waiting = ledger.audit.before_save.is_some()
-            || matches!(ledger.proof.stage, ProofStage::Awaiting | ProofStage::Offering);
-        if is_waiting && clearance == Clearance::Wait && ledger.audit.take_first_question() {
-            drop(ledger);
-            if let Ok(None) = self.engine.digest_tables() {
-                lock(&state.ledger).audit.on_digest(DigestRound::default(), Ok(None));
-            }
-            return None;
-        }
-        let due = match clearance {
-            Clearance::Wait => return None,
-            Clearance::Refuse => DueSave::Refused,
-            _ if ledger.has_blocking_save => {
-                ledger.task = ApplierTask::Saving;
-                DueSave::Blocking
-            }
-            _ => {
-                drop(ledger);
-                let Some(view) = prepare(&mut self.engine).transpose() else {
-                    lock(&state.ledger).has_blocking_save = true;
-                    return self.due_save(now, state, prepare);
-                };
-                ledger = lock(&state.ledger);
-                DueSave::Pinned(view)
-            }
-        };
-        self.saves.begin(now, &mut ledger);
-        if clearance == Clearance::Trial {
-            ledger.proof.stage = ProofStage::Trying;
-            ledger.leave_tables(&state.streams);
-        }
-        Some(due)
     }
 }

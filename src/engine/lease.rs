@@ -147,6 +147,7 @@ impl Lease {
                 address: ledger.address,
                 proof: ledger.proof.stage as u64,
                 has_marked: ledger.has_marked.into(),
+                is_source: ledger.can_save_for_peer().into(),
                 ..EngineCard::default()
             },
             level: ClusterLevel::Own as u64,

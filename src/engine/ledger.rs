@@ -12,6 +12,7 @@ use super::proof::SaveProof;
 use super::reads::{ReadProgress, ReadRounds};
 use super::submits::SubmitPath;
 use crate::types::{ClusterLevel, Epoch, Index, NodeId, ShardId, Stamp, Time};
+use crate::watermark::hints::TableStanding;
 use crate::wire::client::{LeaseAnswer, ResyncOrder, ResyncReceipt, SaveAdvice, SaveReport, SpareTable};
 use crate::wire::engine::{AdvertisedAddress, EngineSurvey, MarkSurvey};
 
@@ -180,6 +181,12 @@ impl Ledger {
     /// Whether the engine of this node leads, or is about to.
     pub(crate) fn is_home(&self, node: NodeId) -> bool {
         self.granted.is_some() || (self.leader == Some(node) && self.engines.eligible.contains(node))
+    }
+
+    /// Whether a peer may rely on this engine for a checkpoint.
+    pub(super) fn can_save_for_peer(&self) -> bool {
+        let SaveReport { takes_requests, problem, .. } = self.save_report;
+        takes_requests && problem.is_none() && self.audit.standing == TableStanding::Sound && !self.is_stopping
     }
 
     /// Whether the engine must neither lead nor begin to lead.

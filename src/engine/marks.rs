@@ -11,6 +11,7 @@ use super::saves::{CHECKPOINT_PAUSES, has_usable_tables};
 use crate::limits::CHECKPOINT_FROM_PERMILLE;
 use crate::types::{ClusterLevel, Index, NodeId, Time};
 use crate::watermark::need::covers;
+use crate::wire::engine::MarkSurvey;
 
 /// After a failed mark, the log relies on checkpoints for this many pauses.
 const FAILURE_PAUSES: u32 = 25;
@@ -38,12 +39,12 @@ pub(crate) struct MarkSchedule {
     next_at: Time,
 }
 
-/// Whether this engine is the one that saves for the nodes that find no checkpoint. A follower spares the leader.
+/// Whether this engine must save for its own node, or is the one that saves for the nodes that find no checkpoint. A
+/// follower spares the leader.
 pub(super) fn is_source(node: NodeId, ledger: &Ledger) -> bool {
-    let Ledger { mark_survey: marks, engines, .. } = ledger;
-    let able = marks.marking.intersection(engines.savers).difference(marks.asking);
-    let source = able.intersection(engines.ready).iter().chain(able.intersection(engines.leading).iter()).next();
-    !marks.asking.is_empty() && source == Some(node)
+    let Ledger { mark_survey: MarkSurvey { asking, sources, has_damage, .. }, engines, .. } = *ledger;
+    let source = sources.intersection(engines.ready).iter().chain(sources.intersection(engines.leading).iter()).next();
+    has_damage == 1 || !asking.is_empty() && source == Some(node)
 }
 
 impl MarkSchedule {

@@ -167,7 +167,7 @@ pub trait Engine: Send + 'static {
         Ok(())
     }
 
-    /// Makes the tables and their bookmark durable, with all records up to the last [`Engine::flush`], and returns true.
+    /// Makes the tables and their bookmark durable as of the last [`Engine::flush`], and returns true.
     /// The log then drops these records without a checkpoint, and the engine saves only when another node, a backup or
     /// an operator needs one. That suits large tables whose files change in place.
     ///
@@ -181,7 +181,7 @@ pub trait Engine: Send + 'static {
     /// directory is a private copy, which is deleted after the call. Only the files that `save` has linked must not be
     /// changed. An engine with durable tables deletes its bookmark, and any bookmark in the loaded tables.
     ///
-    /// The call counts as failed if [`Engine::digest_tables`] then differs from its value at the time of `save`.
+    /// The call counts as failed if [`Engine::digest_tables`] then fails, or differs from its value at `save`.
     ///
     /// This is the first call after [`Engine::last_bookmark`]. It is repeated if the log has dropped records that the
     /// engine lacks, or for `plimsoll resync`, but never while the engine leads. After an error, it may be repeated

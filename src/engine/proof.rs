@@ -65,21 +65,22 @@ impl SaveProof {
     /// Takes the node's news about the other engines.
     pub(super) fn on_survey(&mut self, survey: ProofSurvey) {
         let failed = survey.at(&[ProofStage::Failed]);
-        let was_possible =
-            |before: ProofSurvey| before.at(&[ProofStage::Able, ProofStage::Offering, ProofStage::Trying]);
+        let was_possible = |before: ProofSurvey| {
+            before.at(&[ProofStage::Able, ProofStage::Offering, ProofStage::Trying, ProofStage::Retrying])
+        };
         let has_failed =
             !self.survey.replace(survey).map(was_possible).unwrap_or_default().intersection(failed).is_empty();
         self.has_witnessed_failure |= has_failed;
         if !survey.at(&[ProofStage::Proved]).is_empty() {
             self.adopt();
         }
-        let is_doubted = self.needs_trial || !failed.is_empty();
+        let is_doubted = self.needs_trial || !survey.at(&[ProofStage::Failed, ProofStage::Retrying]).is_empty();
         self.needs_trial = is_doubted && self.stage != ProofStage::Proved;
     }
 
     /// Notes whether loaded tables had the digest with which they were saved.
     pub(super) fn on_loaded(&mut self, is_equal: bool) {
-        match (self.stage == ProofStage::Trying, is_equal) {
+        match (self.halts_engine(), is_equal) {
             (true, true) => self.stage = ProofStage::Proved,
             (true, false) => {
                 self.stage = ProofStage::Failed;
@@ -99,7 +100,7 @@ impl SaveProof {
 
     /// Whether the engine must apply no records, because a trial uses its tables or has spoiled them.
     pub(crate) fn halts_engine(&self) -> bool {
-        matches!(self.stage, ProofStage::Trying | ProofStage::Failed)
+        matches!(self.stage, ProofStage::Trying | ProofStage::Retrying | ProofStage::Failed)
     }
 }
 
@@ -118,11 +119,11 @@ impl TrialTurns {
     pub(super) fn clear(&mut self, now: Time, wish: SaveWish, ledger: &mut Ledger) -> Clearance {
         let if_wanted = |clearance| if wish.is_wanted { clearance } else { Clearance::Wait };
         let offered_at = self.offered_at.take();
-        let urgent_since = self.urgent_since.take();
+        self.urgent_since = (wish.is_wanted && wish.is_urgent).then(|| self.urgent_since.unwrap_or(now));
         if !ledger.proof.stage.is_open() {
             return if_wanted(Clearance::Save);
         }
-        let has_digests = self.takes_digests && !ledger.audit.is_off && !ledger.audit.has_failed;
+        let has_digests = self.takes_digests && !ledger.audit.is_off;
         let is_fit = wish.is_possible && ledger.engines.ready.contains(self.node) && !ledger.is_home(self.node);
         let proof = &mut ledger.proof;
         let is_able = has_digests && !proof.has_witnessed_failure && ledger.save_report.problem.is_none();
@@ -151,7 +152,6 @@ impl TrialTurns {
         }
         proof.stage = ProofStage::Awaiting;
         let without_trial = if proof.needs_trial { Clearance::Refuse } else { Clearance::Save };
-        self.urgent_since = wish.is_urgent.then(|| urgent_since.unwrap_or(now));
         let has_waited = self.urgent_since.is_some_and(|since| now.since(since) >= FOLLOWER_RENEWALS * self.renewal);
         if has_waited || self.followers(survey, ledger).is_empty() { without_trial } else { Clearance::Wait }
     }

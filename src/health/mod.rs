@@ -158,6 +158,7 @@ fn assess_disks(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
         (Problem::LogDamaged, Symptom::LogDamaged),
         (Problem::CheckpointDamaged, Symptom::CheckpointDamaged),
         (Problem::CheckpointLost, Symptom::CheckpointLost),
+        (Problem::TablesMissing, Symptom::TablesMissing),
         (Problem::CheckpointFailed, Symptom::SaveFails),
         (Problem::CheckpointNoSpace, Symptom::SaveLacksSpace),
         (Problem::CheckpointNoDescriptors, Symptom::SaveLacksDescriptors),

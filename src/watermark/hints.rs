@@ -32,6 +32,8 @@ pub(crate) struct EngineHints {
     pub(crate) is_outrun: AtomicBool,
     /// Whether the log drops entries by a mark of the node's engine.
     pub(crate) counts_mark: AtomicBool,
+    /// Whether the engine has started with tables that do not reach its mark.
+    pub(crate) has_unmatched_mark: AtomicBool,
     /// The free space for each lane's log, besides that for the next checkpoint.
     spare_bytes: AtomicU64,
     /// The [`TableStanding`] on the node's disk.

@@ -92,8 +92,10 @@ pub(crate) struct EngineCard {
     pub(crate) address: AdvertisedAddress,
     /// The number of its [`ProofStage`].
     pub(crate) proof: u64,
-    /// 1 if the engine has made a mark.
+    /// 1 if the engine has made a mark. The node adds that, too.
     pub(crate) has_marked: u64,
+    /// 1 if the engine saves checkpoints on request, its tables are sound, and its last attempt has not failed.
+    pub(crate) is_source: u64,
     /// The node adds its [`fetched_bytes`](crate::watermark::hints::EngineHints::fetched_bytes).
     pub(crate) fetched_bytes: u64,
     /// The node adds 1 if it leads a shard in which a peer that fetches lags far behind.
@@ -104,10 +106,13 @@ pub(crate) struct EngineCard {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(crate) struct MarkSurvey {
-    /// The engines that have made marks, so that their nodes may have no recent checkpoint.
-    pub(crate) marking: NodeSet,
-    /// The nodes that need a newer checkpoint than any peer has.
+    /// The nodes that need a newer checkpoint than any peer has. Empty unless some engine has made a mark, because
+    /// engines without marks keep their checkpoints recent.
     pub(crate) asking: NodeSet,
+    /// The other engines that could save for them.
+    pub(crate) sources: NodeSet,
+    /// 1 if the own node counts a mark, and its newest checkpoint is damaged.
+    pub(crate) has_damage: u64,
     /// 1 if the cluster has other voters, has had a checkpoint, and drops nothing without one.
     pub(crate) is_allowed: u64,
 }

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the RocksDB bank beside large tables, with a log of 64 MiB. Under load, a follower is replaced and gets the lead.
-The audit must pass, and periodic checkpoints must read only their new files."""
+"""Runs the RocksDB bank beside large tables, with a log of 64 MiB. Under load, a follower is replaced and gets
+the lead. The audit must pass, and periodic checkpoints must read only their new files."""
 
 import argparse
+import itertools
 import json
 import re
 import runpy
@@ -79,8 +80,9 @@ def check_periodic_checkpoints(node):
     seen.update(manifests(node))
     read = read_by_ended_threads(node) - before
     names = sorted(name for name in seen if name >= first)
-    new = sum(int(line[1]) for old, name in zip(names, names[1:], strict=False) for line in seen[name] if line[0] == "file" or line not in seen[old])
-    print(f"{len(names) - 1} checkpoints of node {node} have read {read / MIB:.1f} MiB; their new files have {new / MIB:.1f} MiB")
+    lines = [(line, seen[old]) for old, name in itertools.pairwise(names) for line in seen[name]]
+    new = sum(int(line[1]) for line, old_lines in lines if line[0] == "file" or line not in old_lines)
+    print(f"{len(names) - 1} checkpoints have read {read / MIB:.1f} MiB; their new files have {new / MIB:.1f} MiB")
     assert read <= new + (len(names) - 1) * MIB
 
 
@@ -91,7 +93,8 @@ def time_unchanged_checkpoints(node):
         took.append(engines()[node]["checkpoint_duration_s"])
     pids = [cluster.nodes[node].child.pid, cluster.running[node].child.pid]
     peaks = [figure(Path(f"/proc/{pid}/status"), "VmHWM") >> 10 for pid in pids]
-    print(f"a checkpoint of unchanged tables takes {1000 * statistics.median(took):.1f} ms; peaks of node and bank: {peaks} MiB")
+    print(f"a checkpoint of unchanged tables takes {1000 * statistics.median(took):.1f} ms")
+    print(f"the node and the bank have used at most {peaks} MiB of memory")
 
 
 def replace_follower(node):
@@ -106,7 +109,8 @@ def replace_follower(node):
     cluster.wait("the new engine", lambda: are_serving(node))
     laps = (faults.count_commits() - commits) * 2 * LOAD.row_bytes / (LOAD.log_mib * MIB)
     fetched = re.findall(r"fetched a checkpoint of (\d+) MiB", cluster.nodes[node].log.read_text())
-    print(f"node {node} is replaced after {time.monotonic() - began:.0f} s and {laps:.1f} laps of the log; fetched MiB: {fetched}")
+    print(f"node {node} is replaced after {time.monotonic() - began:.0f} s and {laps:.1f} laps of the log")
+    print(f"it has fetched checkpoints of {fetched} MiB")
 
 
 try:

@@ -276,7 +276,7 @@ impl Totals {
             self.counts;
         let RunCounts { passes, confirmed, bundles, copies, consents, accepted_entries, .. } = self.counts;
         let RunCounts { states, abandoned_states, finished_states, contested_parts, shrinks, .. } = self.counts;
-        let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, .. } = self.counts;
+        let RunCounts { replayed, dead, epochs, deaths, cuts, checkpoints, fetched, marks, .. } = self.counts;
         let RunCounts { drops, rewrites, restarts, changes, refused, replacements, .. } = self.counts;
         let RunCounts { lost_ranges, surveys, salvages, lost_votes, lost_members, shared_losses, stalls, .. } =
             self.counts;
@@ -293,7 +293,7 @@ impl Totals {
                 "reads_back": reads_back, "lookups": lookups, "resubmits": resubmits,
                 "datagrams": datagrams, "repaired": repaired, "sessions": sessions, "replayed": replayed,
                 "dead": dead, "epochs": epochs, "deaths": deaths, "cuts": cuts, "ratio": ratio, "drops": drops, "restarts": restarts,
-                "checkpoints": checkpoints, "fetched": fetched, "changes": changes, "replacements": replacements,
+                "checkpoints": checkpoints, "fetched": fetched, "marks": marks, "changes": changes, "replacements": replacements,
                 "refused": refused, "flips": flips, "repairs": repairs, "rewrites": rewrites,
                 "passes": passes, "confirmed": confirmed, "bundles": bundles,
                 "states": states, "abandoned_states": abandoned_states,
@@ -316,7 +316,7 @@ impl Totals {
                  {replayed} replayed entries of engines, {dead} dead, {epochs} closed epochs, {deaths} dead threads, \
                  {cuts} epochs cut for them, {passes} leads passed, {confirmed} confirmed reads, {bundles} bundles; \
                  logs dropped entries {drops} times and began again {restarts} times, \
-                 {checkpoints} checkpoints, {fetched} fetched; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
+                 {checkpoints} checkpoints, {fetched} fetched, {marks} marks; {rewrites} rewrites, {flips} flipped bits, {repairs} repairs, \
                  {lost_ranges} lost ranges of sectors, {surveys} starts of shards with a hole, {salvages} salvaged disks; \
                  aimed faults took {lost_votes} votes, {lost_members} entries with members, {shared_losses} entries on \
                  several nodes; {stalls} runs without a promise of progress stalled; \

@@ -123,9 +123,32 @@ fn only_an_urgent_checkpoint_gives_up_on_a_follower_that_stays_behind() {
 }
 
 #[test]
+fn follower_that_postpones_each_trial_does_not_keep_the_leader_waiting() {
+    let mut engines = Engines::new(&[EngineState::Leading, EngineState::Ready]);
+    let has_saved = (0..2 * FOLLOWER_RENEWALS).any(|renewal| {
+        if renewal % 20 == 0 {
+            engines.members[1].ledger.proof.stage = ProofStage::Able;
+        }
+        engines.renew()[0] == Save
+    });
+    assert!(has_saved);
+}
+
+#[test]
+fn follower_whose_load_fails_leaves_the_trial_to_the_next_but_never_to_nobody() {
+    let mut engines = Engines::three();
+    assert_eq!(engines.run(10), Some(vec![Wait, Trial, Wait]));
+    engines.members[1].ledger.proof.stage = ProofStage::Retrying;
+    assert_eq!(engines.run(10), Some(vec![Wait, Wait, Trial]));
+    engines.members[2].ledger.proof.stage = ProofStage::Retrying;
+    assert_eq!(engines.renew(), [Refuse, Wait, Wait]);
+}
+
+#[test]
 fn witnesses_of_a_failed_trial_refuse_until_they_restart() {
     let mut engines = Engines::three();
     engines.fail_trial();
+    engines.members[2].ledger.audit.has_failed = true;
     assert_eq!(engines.renew(), [Refuse, Wait, Refuse]);
     engines.restart(2);
     assert!((0..10).any(|_| engines.renew() == [Refuse, Wait, Trial]), "an engine that starts later may be mended");

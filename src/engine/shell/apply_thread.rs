@@ -36,6 +36,9 @@ const HISTORY_PAUSE: Duration = Duration::from_millis(2);
 /// Time for the node to replace a checkpoint that cannot be read.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The time for which an engine may postpone the digest of loaded tables.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(super) struct ApplyThread<'a, E> {
     shared: &'a SharedTakeover,
     /// Declared before the engine, whose view it may use.
@@ -61,6 +64,11 @@ pub(super) struct ApplyThread<'a, E> {
 
 impl<E: Engine> ApplyThread<'_, E> {
     pub(super) fn new(shared: &SharedTakeover, replica: Replica, engine: E) -> ApplyThread<'_, E> {
+        let mut applier = Applier::new(engine, &shared.options.for_leadership());
+        applier.await_digest = |attempts| {
+            std::thread::sleep(IDLE_TIMEOUT);
+            IDLE_TIMEOUT * attempts < DIGEST_TIMEOUT
+        };
         ApplyThread {
             shared,
             saver: Saver::new(shared),
@@ -68,7 +76,7 @@ impl<E: Engine> ApplyThread<'_, E> {
             divergence: DivergenceHandler::default(),
             is_divergence_due: false,
             replica,
-            applier: Applier::new(engine, &shared.options.for_leadership()),
+            applier,
             shortcut: Shortcut::new(IDLE_TIMEOUT),
             due: Vec::new(),
             epoch: None,

@@ -131,14 +131,18 @@ impl Loader {
         replica: &mut Replica,
     ) -> Result<bool, TakeoverError> {
         let mark = self.check(None, store.read_mark()).flatten();
-        let Some(mark) = mark.filter(|mark| mark.has_history(replica.history())) else { return Ok(false) };
-        applier.saves.marks.restore(&mark.manifest.covered, &mut lock(&shared.state.ledger));
-        let Some(replay) = mark.replay(DEFERRED_BYTES_MAX).filter(|it| applier.keeps_tables(it.epochs())) else {
-            if mark.is_matched {
+        let mark = mark.filter(|mark| mark.has_history(replica.history()));
+        if let Some(mark) = &mark {
+            applier.saves.marks.restore(&mark.manifest.covered, &mut lock(&shared.state.ledger));
+        }
+        let replay = mark.as_ref().and_then(|mark| mark.replay(DEFERRED_BYTES_MAX));
+        let (Some(mark), Some(replay)) = (&mark, replay.filter(|it| applier.keeps_tables(it.epochs()))) else {
+            if store.unmatch_mark().map_err(|error| TakeoverErrorKind::System.error(error.to_string()))? {
+                let cause =
+                    if mark.is_some() { "lacks the tables that it has last synced" } else { "cannot use its mark" };
                 let effect = "it needs a checkpoint that the log reaches, which another engine may have to save";
-                log(Level::Warning, format_args!("the engine lacks the tables that it has last synced; {effect}"));
+                log(Level::Warning, format_args!("the engine {cause}; {effect}"));
             }
-            self.check(None, store.unmatch_mark());
             return Ok(false);
         };
         if !self.choice.may_reach(&mark.manifest.covered) {

@@ -33,8 +33,8 @@ use crate::wire::engine::ProofStage;
 const PROBE_BYTES: usize = 256 << 10;
 
 /// The reason why an engine saves nothing after a failed trial.
-const FAILED_TRIAL: &str = "the cluster's first checkpoint has failed its trial, because `save` or `load` leaves \
-                            something out; restart at least two engines with a mended build, and then the others";
+const FAILED_TRIAL: &str = "the cluster's first checkpoint has failed its trial, as the log of its engine \
+                            says; restart at least two engines with a mended build, and then the others";
 
 /// The apply thread's part in checkpoints. Dropping it waits until the engine has written its pinned view.
 pub(super) struct Saver<'a> {
@@ -201,8 +201,10 @@ impl Saver<'_> {
             return false;
         }
         self.collect(applier);
-        if let Some(passed) = self.trial.step(shared, applier, replica) {
-            self.end(publish(passed), applier);
+        match self.trial.step(shared, applier, replica) {
+            Some(Ok(passed)) => self.end(publish(passed), applier),
+            Some(Err((error, store))) => self.end(SaveAttempt::of_library(&error, &store), applier),
+            None => {}
         }
         let ledger = lock(&shared.state.ledger);
         let is_halted = ledger.proof.halts_engine();
@@ -299,6 +301,7 @@ impl Saver<'_> {
         let mut writer = writer.map_err(|error| SaveAttempt::of_library(&error, store))?;
         let view = view.transpose().map_err(|error| SaveAttempt::of_engine("`prepare_save`", &error, store))?;
         let is_on_trial = self.add_evidence(&mut writer, applier);
+        let is_on_trial = is_on_trial.map_err(|error| SaveAttempt::of_engine("`digest_tables`", &error, store))?;
         if view.is_none()
             && let Err(error) = applier.engine.save(writer.path())
         {
@@ -309,18 +312,20 @@ impl Saver<'_> {
         started.map_err(|error| SaveAttempt::of_library(&error, store))
     }
 
-    /// Lets the manifest name the author and the digest. Returns whether the checkpoint needs a trial.
-    fn add_evidence(&mut self, writer: &mut CheckpointWriter, applier: &mut Applier<impl Engine>) -> bool {
+    /// Lets the manifest name the author and the digest. Returns whether the checkpoint needs a trial, and fails if
+    /// that trial would have no digest.
+    fn add_evidence(&mut self, writer: &mut CheckpointWriter, applier: &mut Applier<impl Engine>) -> io::Result<bool> {
         let state = &self.shared.state;
         let ledger = lock(&state.ledger);
         let has_level = ledger.level == ClusterLevel::Own;
         let is_on_trial = ledger.proof.stage == ProofStage::Trying;
         drop(ledger);
-        self.trial.digest = (has_level || is_on_trial).then(|| applier.present_digest(state)).flatten();
+        let digest = if has_level || is_on_trial { applier.present_digest(state) } else { Ok(None) };
+        self.trial.digest = if is_on_trial { digest? } else { digest.unwrap_or_default() };
         if has_level {
             writer.use_version_2(self.shared.author(), self.trial.digest);
         }
-        is_on_trial && self.trial.digest.is_some()
+        Ok(is_on_trial && self.trial.digest.is_some())
     }
 
     #[inline]

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 use std::io;
+use std::path::PathBuf;
 
 use super::SharedTakeover;
 use super::retries::RetryLog;
@@ -13,6 +14,7 @@ use crate::engine::ledger::ApplierTask;
 use crate::engine::locks::lock;
 use crate::logging::{Level, log, log_info};
 use crate::types::{TableDigest, Time};
+use crate::wire::engine::ProofStage;
 
 /// The shortest pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -31,21 +33,31 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Loads the checkpoint on trial, if there is one. Returns it once it may count.
+    /// Loads the checkpoint on trial, if there is one. Returns it once it may count. Returns an error and the store if
+    /// the trial has ended before it has touched the tables.
     #[inline]
     pub(super) fn step(
         &mut self,
         shared: &SharedTakeover,
         applier: &mut Applier<impl Engine>,
         replica: &Replica,
-    ) -> Option<SealedCheckpoint> {
+    ) -> Option<Result<SealedCheckpoint, (io::Error, PathBuf)>> {
         let checkpoint = self.checkpoint.take_if(|_| shared.now() >= self.load_at)?;
         let begun = shared.now();
         shared.state.begin(ApplierTask::Loading);
-        match self.load(&checkpoint, shared, applier, replica).unwrap_or_else(|it| TrialEnd::Again(it.to_string())) {
+        let has_tables = lock(&shared.state.ledger).proof.stage == ProofStage::Trying;
+        let end = match self.load(&checkpoint, shared, applier, replica) {
+            Err(error) if has_tables => {
+                let store = checkpoint.store().to_owned();
+                checkpoint.discard();
+                return Some(Err((error, store)));
+            }
+            end => end.unwrap_or_else(|error| TrialEnd::Again(error.to_string())),
+        };
+        match end {
             TrialEnd::Passed => {
                 log_info(format_args!("the engine has loaded the cluster's first checkpoint on trial"));
-                return Some(checkpoint);
+                return Some(Ok(checkpoint));
             }
             TrialEnd::Failed(why) => {
                 let effect =

@@ -41,7 +41,7 @@ impl<P: Platform> Context<P> {
         report.note(Symptom::DigestFails, self.own_note().fails_digests);
         let stage = ProofStage::from_number(self.engines.report.card.proof);
         report.note(Symptom::LoadDiffers, matches!(stage, ProofStage::Failed | ProofStage::Refuted));
-        report.note(Symptom::TriesCheckpoint, stage == ProofStage::Trying);
+        report.note(Symptom::TriesCheckpoint, matches!(stage, ProofStage::Trying | ProofStage::Retrying));
         report.note(Symptom::HasProof, stage == ProofStage::Proved);
         report.note(Symptom::ShardTaken, self.engines.lease.is_some_and(|lease| self.lacks_shard(&lease.terms)));
         report.note(Symptom::EngineHalted, self.engines.resync.order().number != 0);
@@ -57,7 +57,9 @@ impl<P: Platform> Context<P> {
         if let Some(table) = self.streams.as_ref().map(|streams| &streams.table) {
             report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
             report.note(Symptom::Outrun, table.hints.is_outrun.load(Ordering::Relaxed));
-            report.note(Symptom::CheckpointLost, table.has_lost_checkpoint() && !table.has_damaged_checkpoint());
+            let is_lost = table.has_lost_checkpoint() && !table.has_damaged_checkpoint();
+            let has_unmatched_mark = table.hints.has_unmatched_mark.load(Ordering::Relaxed);
+            report.note(if has_unmatched_mark { Symptom::TablesMissing } else { Symptom::CheckpointLost }, is_lost);
         }
     }
 
@@ -90,7 +92,9 @@ impl<P: Platform> Context<P> {
         let hints = self.streams.as_ref().map(|streams| &streams.table.hints);
         let fetched_bytes = hints.map_or(0, |hints| hints.fetched_bytes.load(Ordering::Relaxed));
         let has_laggard = hints.is_some_and(|hints| hints.lanes_with_laggard.has_any()).into();
-        EngineCard { fetched_bytes, has_laggard, ..self.engines.report.card }
+        let card = self.engines.report.card;
+        let has_marked = card.has_marked | u64::from(hints.is_some_and(|it| it.counts_mark.load(Ordering::Relaxed)));
+        EngineCard { has_marked, fetched_bytes, has_laggard, ..card }
     }
 
     /// Returns the members whose card satisfies a condition.
@@ -100,9 +104,15 @@ impl<P: Platform> Context<P> {
     }
 
     pub(crate) fn survey_marks(&self, members: NodeSet, is_allowed: bool) -> MarkSurvey {
+        let has_marks = !self.cards_where(members, |card| card.has_marked == 1).is_empty();
+        let asking = self.cards_where(members, |card| has_marks && card.fetched_bytes == ASKS_FOR_SAVE);
+        let table = self.streams.as_ref().map(|streams| &streams.table);
+        let has_damage =
+            table.is_some_and(|it| it.has_damaged_checkpoint() && it.hints.counts_mark.load(Ordering::Relaxed));
         MarkSurvey {
-            marking: self.cards_where(members, |card| card.has_marked == 1),
-            asking: self.cards_where(members, |card| card.fetched_bytes == ASKS_FOR_SAVE),
+            asking,
+            sources: self.cards_where(members, |card| card.is_source == 1).difference(asking),
+            has_damage: has_damage.into(),
             is_allowed: is_allowed.into(),
         }
     }
@@ -110,7 +120,8 @@ impl<P: Platform> Context<P> {
     /// Returns the peers that fetch a checkpoint, catch up after it, or wait for an engine that will save it for them.
     /// Also returns the length of the longest of these checkpoints.
     pub(crate) fn fetching_peers(&self, members: NodeSet) -> (NodeSet, u64) {
-        let has_source = !self.survey_marks(members, false).marking.is_empty();
+        let MarkSurvey { asking, sources, .. } = self.survey_marks(members, false);
+        let has_source = !asking.is_empty() && !sources.is_empty();
         let fetches = |card: &EngineCard| card.fetched_bytes > 0 && (card.fetched_bytes != ASKS_FOR_SAVE || has_source);
         let peers = self.cards_where(members, fetches).without(self.options.node);
         let lengths = self.engines.notes.iter().filter(|it| peers.contains(it.peer)).map(|it| it.card.fetched_bytes);

@@ -17,7 +17,6 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::catch_up::CatchUp;
-use super::create_store;
 use super::fetch::{FetchError, Fetcher};
 use super::problems::ProblemLog;
 use crate::checkpoint::{AuthorRule, Checkpoint, CheckpointStore, DamageReport, MANIFEST, MarkVersion, TablesMark};
@@ -197,6 +196,8 @@ impl Keeper {
         let marked = self.mark.as_ref().filter(|mark| mark.is_matched).map(|mark| &mark.manifest.covered);
         let marked = marked.filter(|marked| prefers_mark(&self.table, marked, &self.covered));
         self.table.hints.counts_mark.store(marked.is_some(), Ordering::Relaxed);
+        let has_unmatched = self.mark.as_ref().is_some_and(|mark| !mark.is_matched);
+        self.table.hints.has_unmatched_mark.store(has_unmatched, Ordering::Relaxed);
         let saved = marked.unwrap_or(&self.covered).iter().copied().chain(core::iter::repeat(Index::ZERO));
         self.table.set_saved((0..self.config.shards).map(ShardId).zip(saved));
         if let Some(catch_up) = &mut self.catch_up {
@@ -288,14 +289,6 @@ impl Keeper {
             self.damaged = Some(path);
             self.reported = None;
         }
-        // Beside a mark, a checkpoint serves only others, and they ask for a new one.
-        if self.damaged.is_some()
-            && self.table.hints.counts_mark.load(Ordering::Relaxed)
-            && self.store.newest_path() == self.damaged
-            && let Err(error) = self.store.remove_all_but(0)
-        {
-            self.report_problem(&format!("cannot delete old checkpoints: {error}"));
-        }
         self.damaged.take_if(|damaged| Some(&*damaged) != newest);
         self.table.set_damaged_checkpoint(self.damaged.is_some());
         self.damaged.is_some()
@@ -314,6 +307,7 @@ impl Keeper {
         // A long transfer must not delay the report of a checkpoint that the engine saves meanwhile. That checkpoint
         // ends a transfer that was only to make room.
         let bytes = Arc::clone(&fetcher.begun_bytes);
+        bytes.store(0, Ordering::Relaxed);
         let reports = self.table.checkpoints();
         let fetched = fetcher.fetch(&need, &mut |time| {
             self.on_piece(bytes.load(Ordering::Relaxed));
@@ -321,7 +315,9 @@ impl Keeper {
             (need.is_missing || self.table.checkpoints() == reports) && pause(time)
         });
         self.fetcher = Some(fetcher);
-        self.is_asking = matches!(fetched, Err(FetchError::NoneNewer(_))) && need.asks_for_save(&self.table);
+        // A newer checkpoint would waste the parts of a transfer that was interrupted.
+        let has_found_none = matches!(fetched, Err(FetchError::NoneNewer(_))) && bytes.load(Ordering::Relaxed) == 0;
+        self.is_asking = has_found_none && need.asks_for_save(&self.table);
         match fetched {
             Ok((checkpoint, from)) => {
                 self.on_piece(bytes.load(Ordering::Relaxed));
@@ -379,6 +375,21 @@ impl Keeper {
     fn report_problem(&mut self, what: &str) {
         self.problems.report(what);
     }
+}
+
+/// Creates the directory of the checkpoints, closed to all other users but the engines at `engine.socket`.
+pub(super) fn create_store(config: &Config, store: &CheckpointStore) -> io::Result<()> {
+    store.create()?;
+    let is_shared = config.engine.socket.is_some();
+    if let Err(error) = store.close(is_shared) {
+        let remedy = "other users may read the database there; give that directory to the node's user";
+        log(Level::Warning, format_args!("checkpoints: {error}; {remedy}"));
+    }
+    if is_shared && let Err(error) = store.open_to_group() {
+        let effect = "only an engine of the node's own user can use the checkpoints";
+        log(Level::Warning, format_args!("checkpoints: {error}; {effect}"));
+    }
+    Ok(())
 }
 
 fn log_fetched(checkpoint: &Checkpoint, from: NodeId, took: Duration) {

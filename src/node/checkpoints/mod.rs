@@ -20,7 +20,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread::JoinHandle;
 
 use self::fetch::Fetcher;
-use self::keeper::Keeper;
+use self::keeper::{Keeper, create_store};
 use super::roster::Roster;
 use super::store::founding::SharedFounding;
 use super::tls::credentials::SharedSecurity;
@@ -29,7 +29,6 @@ use crate::checkpoint::CheckpointStore;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
-use crate::logging::{Level, log};
 use crate::os::affinity::avoid_cores;
 use crate::types::{Index, NodeId};
 use crate::watermark::need::CheckpointNeed;
@@ -102,21 +101,6 @@ pub(super) fn fetch_newest(
             true
         });
     fetched.map(|(_, peer)| peer).map_err(|error| error.to_string())
-}
-
-/// Creates the directory of the checkpoints, closed to all other users but the engines at `engine.socket`.
-fn create_store(config: &Config, store: &CheckpointStore) -> io::Result<()> {
-    store.create()?;
-    let is_shared = config.engine.socket.is_some();
-    if let Err(error) = store.close(is_shared) {
-        let remedy = "other users may read the database there; give that directory to the node's user";
-        log(Level::Warning, format_args!("checkpoints: {error}; {remedy}"));
-    }
-    if is_shared && let Err(error) = store.open_to_group() {
-        let effect = "only an engine of the node's own user can use the checkpoints";
-        log(Level::Warning, format_args!("checkpoints: {error}; {effect}"));
-    }
-    Ok(())
 }
 
 /// Creates the table that the lanes and the keeper share. The lanes serve before the keeper's first look.

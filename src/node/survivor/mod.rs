@@ -283,8 +283,8 @@ fn choose_checkpoint(
     }
     if store.is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
         return Err(
-            "the log has dropped entries that only the engine's own tables hold. Back up a running node instead. \
-                    If the cluster is lost, keep these tables, and begin a new cluster with `plimsoll import`"
+            "the log has dropped entries that only the engine's own tables hold. Start this node and its engine, \
+                    run `plimsoll checkpoint --node` with its id, stop both, and repeat the backup"
                 .to_owned(),
         );
     }

@@ -125,6 +125,8 @@ pub(crate) enum Symptom {
     HasProof = 12,
     /// The node has fetched a checkpoint, and the leader has dropped the entries after it too soon.
     Outrun = 13,
+    /// The log has dropped entries by a mark that the engine's tables do not reach.
+    TablesMissing = 14,
 }
 
 impl From<SaveProblem> for Symptom {

@@ -21,6 +21,8 @@ pub(crate) enum ProofStage {
     Failed = 6,
     /// A checkpoint that counted has given another digest. The engine has looked for an earlier origin.
     Refuted = 7,
+    /// A load in its trial has failed, and is repeated. Another follower may try meanwhile.
+    Retrying = 8,
 }
 
 /// A node's knowledge of the stages of all engines. A node of 0.1.3 sends zeros.
@@ -32,9 +34,9 @@ pub(crate) struct ProofSurvey {
 }
 
 impl ProofStage {
-    const ALL: [ProofStage; 8] = {
-        use ProofStage::{Able, Awaiting, Failed, Offering, Proved, Refuted, Trying, Unable};
-        [Unable, Able, Awaiting, Offering, Trying, Proved, Failed, Refuted]
+    const ALL: [ProofStage; 9] = {
+        use ProofStage::{Able, Awaiting, Failed, Offering, Proved, Refuted, Retrying, Trying, Unable};
+        [Unable, Able, Awaiting, Offering, Trying, Proved, Failed, Refuted, Retrying]
     };
 
     /// Decodes a stage. A stage of a later release counts as the default.

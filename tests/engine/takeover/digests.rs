@@ -105,8 +105,10 @@ fn difference_without_a_majority_bars_nobody() {
 fn checkpoints_of_a_diverged_engine_reach_no_peer_and_no_backup() {
     let mut cluster = with_streams("takeover-unshared", small(3, 1));
     start_with_sockets(&mut cluster);
-    let tables = |id| Observed { postpones_saves: id != 1, ..durable_tables(id) };
-    let members: Vec<_> = (1..=3).map(|id| start(&cluster, id, tables(id))).collect();
+    let members: Vec<_> = (1..=3).map(|id| start(&cluster, id, durable_tables(id))).collect();
+    commit(&members, 0, 5, 10);
+    wait_for("the first checkpoints", || run(&cluster, "checkpoint").0);
+    members[1..].iter().for_each(|member| member.observed().postpones_saves = true);
     commit(&members, 0, 5, 10);
     members[0].observed().digest.crc ^= 1;
     let mut client = Client::connect(cluster.client_options()).unwrap();

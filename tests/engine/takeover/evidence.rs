@@ -154,6 +154,19 @@ fn trial_is_repeated_after_a_failed_load() {
     assert_equal_tables(&members, 40);
 }
 
+#[test]
+fn trial_passes_only_with_a_digest_after_its_load() {
+    let (cluster, members) =
+        three_engines("evidence-no-digest", || Observed { load_spoils_digests: true, ..tables(1, false) });
+    members[leader(&members).0].takeover.request_checkpoint();
+    wait_for("a second load", || members.iter().any(|member| member.observed().loads > 1));
+    assert!((1..=3).all(|id| newest(&cluster, id).is_none()));
+    for member in &members {
+        member.observed().load_spoils_digests = false;
+    }
+    wait_for("a checkpoint", || (1..=3).any(|id| newest(&cluster, id).is_some()));
+}
+
 fn copy_newest(from: &Cluster, from_id: u32, to: &Cluster, to_id: u32) -> std::path::PathBuf {
     let source = CheckpointStore::new(from.config(NodeId(from_id)).checkpoints()).newest().unwrap().unwrap();
     let store = to.config(NodeId(to_id)).checkpoints();

@@ -54,6 +54,8 @@ pub(super) struct Observed {
     pub(super) apply_time: Duration,
     pub(super) loads: u32,
     pub(super) fails_loads: bool,
+    /// Whether digests fail after a load of files.
+    pub(super) load_spoils_digests: bool,
     pub(super) failed_loads: u32,
     /// Whether `load` removes its file from the checkpoint.
     pub(super) takes_files: bool,
@@ -202,6 +204,7 @@ impl Engine for Counter {
         observed.streams.clear();
         observed.ends.clear();
         observed.loads += 1;
+        observed.fails_digests = observed.load_spoils_digests;
         if observed.takes_files {
             fs::remove_file(directory.join("digest"))?;
         }

@@ -92,9 +92,16 @@ fn engine_that_has_lost_its_tables_gets_those_of_a_follower() {
     let count = records(&members);
     stop(members.remove(at));
     let before = saves(&members);
-    members.push(start(&cluster, at as u32 + 1, empty_tables()));
+    for member in &members {
+        member.observed().pins_views = false;
+        member.observed().postpones_saves = true;
+    }
+    let late = start(&cluster, at as u32 + 1, empty_tables());
+    wait_for("a second request", || saves(&members).iter().zip(&before).any(|(now, before)| *now > before + 1));
+    members.iter().for_each(|member| member.observed().postpones_saves = false);
+    members.push(late);
     assert_equal_tables(&members, count);
-    assert!(members[2].observed().loads > 0 && saves(&members[..2]) != before);
+    assert!(members[2].observed().loads > 0);
     wait_for("a sound cluster", || overview(&cluster).is_well());
 }
 
@@ -132,13 +139,26 @@ fn engines_that_all_start_with_the_wrong_tables_lose_nothing() {
     let count = records(&members);
     let tables: Vec<_> = members.into_iter().map(stop).collect();
     let wrong: Vec<_> = (1..=3).map(|id| start(&cluster, id, empty_tables())).collect();
-    wait_for("the problem", || has_problem(&cluster, "checkpoint_lost"));
+    wait_for("the problem", || has_problem(&cluster, "tables_missing"));
     wait_for("the marks", || {
         (1..=3).all(|id| cluster.config(NodeId(id)).checkpoints().join("mark.unmatched").exists())
     });
     assert!(wrong.iter().all(|member| member.observed().led.is_empty()));
     drop(wrong);
     let members: Vec<_> = (1..).zip(tables).map(|(id, tables)| start(&cluster, id, tables)).collect();
+    commit(&members, 0, 5, 10);
+    assert_equal_tables(&members, count + 5);
+    wait_for("a sound cluster", || overview(&cluster).is_well());
+}
+
+#[test]
+fn engine_with_a_decayed_mark_gets_a_checkpoint() {
+    let (cluster, mut members) = wrapped("marks-decayed");
+    let count = records(&members);
+    let tables = stop(members.remove(0));
+    let mark = cluster.config(NODE).checkpoints().join("mark");
+    std::fs::write(&mark, std::fs::read(&mark).unwrap().split_last().unwrap().1).unwrap();
+    members.push(start(&cluster, 1, tables));
     commit(&members, 0, 5, 10);
     assert_equal_tables(&members, count + 5);
     wait_for("a sound cluster", || overview(&cluster).is_well());

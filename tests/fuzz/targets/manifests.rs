@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use plimsoll::Config;
 use plimsoll::backup::{self, Backup};
-use plimsoll::checkpoint::{CheckpointFile, FileChecksum, Manifest};
+use plimsoll::checkpoint::{CheckpointFile, Manifest};
 use plimsoll::sim::fuzz::TargetParts;
 use plimsoll::types::{crc32c, crc32c_append};
-use plimsoll::{ClusterId, Config, Index};
 
 use super::records::{first_entry, repair_records};
 
@@ -42,16 +42,11 @@ client = "127.0.0.1:7200"
 "#;
 
 fn checkpoint_samples() -> Vec<Vec<u8>> {
-    let file = |name: &str| CheckpointFile {
-        name: name.into(),
-        len_bytes: 4096,
-        checksum: FileChecksum::Crc32c(77),
-        is_linked: false,
-    };
-    let files = ["tables", "two words"].map(file).into();
-    let manifest =
-        Manifest { cluster: ClusterId(7), covered: vec![Index(4711), Index(0)], author: None, digest: None, files };
-    vec![manifest.encode().into(), include_bytes!("../../formats/checkpoint-2/manifest").into()]
+    let mut first = b"plimsoll-checkpoint 1\ncluster 0000000000000007\ncovers 4711\ncovers 0\n\
+                      file 4096 0000004d tables\nfile 4096 0000004d two words\nend 01234567\n"
+        .to_vec();
+    repair_checkpoint(&mut first);
+    vec![first, include_bytes!("../../formats/checkpoint-2/manifest").into()]
 }
 
 /// Overwrites the end of the text with a valid last line.
