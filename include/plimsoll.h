@@ -629,8 +629,9 @@ typedef struct plimsoll_engine_extras {
     const char *(*prepare_save_in)(void *context, const char *directory, void **view);
     // With `last_bookmark`: makes the tables and their bookmark durable, with all records up to the last `flush`. The
     // log then drops these records without a checkpoint, and the engine saves only when another node, a backup or an
-    // operator needs one. `*is_declined` is false at the call; a callback that sets it is not called again. An empty
-    // text means "not now". After a failure, the engine saves checkpoints until a later call succeeds.
+    // operator needs one. `last_bookmark` is called again after each sync, and must read the last bookmark from the
+    // tables. `*is_declined` is false at the call. If the callback sets it or fails, the engine saves checkpoints
+    // instead, and is not asked again. An empty text means "not now".
     const char *(*sync_tables)(void *context, bool *is_declined);
 } plimsoll_engine_extras;
 

@@ -24,6 +24,7 @@
 #include <set>
 #include <shared_mutex>
 #include <string>
+#include <thread>
 #include <utility>
 #include <vector>
 
@@ -75,14 +76,10 @@ class RocksTables : public plimsoll::Engine {
     static constexpr const char *MARK = "REPLICATED";
     /// An empty file that exists while `load` replaces the working copy.
     static constexpr const char *LOADING = "LOADING";
-    /// The directory in the working copy in which RocksDB makes a checkpoint.
-    static constexpr const char *PINNED = "pinned";
     /// The name of the bookmark's column family, and its only key.
     static constexpr const char *BOOKMARK = "plimsoll";
     /// Commits wait for a digest, so it reads only this length of each column family.
     static constexpr size_t DIGESTED_BYTES_MAX = 2U << 20U;
-    /// Commits wait while a checkpoint flushes the memtables, so longer memtables are first flushed in the background.
-    static constexpr uint64_t UNFLUSHED_BYTES_MAX = 16U << 20U;
 
     static void sync(const std::filesystem::path &path) {
         const int file = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
@@ -157,11 +154,8 @@ class RocksTables : public plimsoll::Engine {
         if (!std::filesystem::exists(path_ / "CURRENT") || std::filesystem::exists(path_ / LOADING)) return plimsoll_bookmark{};
         const std::unique_lock lock(replacing_);
         open();
-        std::string stored;
-        const rocksdb::Status status = db_->Get({}, bookmarks_, BOOKMARK, &stored);
-        if (!status.IsNotFound()) check(status);
         std::array<uint64_t, 3> words{};
-        stored.copy(reinterpret_cast<char *>(words.data()), sizeof words);
+        stored_bookmark({}).copy(reinterpret_cast<char *>(words.data()), sizeof words);
         plimsoll_bookmark bookmark{};
         bookmark.history = history_ = words[0];
         bookmark.stamp.epoch = static_cast<uint32_t>(words[1]);
@@ -201,30 +195,46 @@ class RocksTables : public plimsoll::Engine {
         return hash;
     }
 
-    /// RocksDB links its table files into the checkpoint, so Plimsoll reads only the new ones, and does so in the background.
-    /// If `directory` is on another mount, RocksDB would copy them at once, so the view does that instead.
-    plimsoll::PinnedView prepare_save_in(const std::string &directory) override {
-        uint64_t unflushed_bytes = 0;
-        db_->GetAggregatedIntProperty(rocksdb::DB::Properties::kCurSizeAllMemTables, &unflushed_bytes);
-        has_postponed_ = !has_postponed_ && unflushed_bytes > UNFLUSHED_BYTES_MAX;
-        if (has_postponed_) {
-            flush_memtables(/*waits=*/false);
-            throw plimsoll::NotNow();
-        }
-        rocksdb::Checkpoint *created = nullptr;
-        check(rocksdb::Checkpoint::Create(db_.get(), &created));
-        const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
-        std::error_code cannot_link;
-        std::filesystem::create_hard_link(path_ / MARK, std::filesystem::path(directory) / MARK, cannot_link);
-        const std::filesystem::path target = cannot_link ? path_ / PINNED : std::filesystem::path(directory);
-        // RocksDB creates the directory itself.
-        std::filesystem::remove_all(target);
-        check(checkpoint->CreateCheckpoint(target));
-        return [target](const std::string &written) {
-            if (target == written) return;
-            std::filesystem::copy(target, written);
-            std::filesystem::remove_all(target);
+    /// Only seals the memtables, so that commits hardly wait. RocksDB then links its table files into the checkpoint, and
+    /// Plimsoll reads only the new ones.
+    plimsoll::PinnedView prepare_save() override {
+        flush_memtables(/*waits=*/false);
+        return [this, pinned = stored_bookmark({})](const std::string &directory) {
+            while (flushed_bookmark() != pinned) {
+                if (property(rocksdb::DB::Properties::kBackgroundErrors) > 0) throw std::runtime_error("RocksDB cannot flush");
+                if (property(rocksdb::DB::Properties::kNumImmutableMemTable) == 0) break;
+                std::this_thread::sleep_for(std::chrono::milliseconds(1));
+            }
+            rocksdb::Checkpoint *created = nullptr;
+            check(rocksdb::Checkpoint::Create(db_.get(), &created));
+            const std::unique_ptr<rocksdb::Checkpoint> checkpoint(created);
+            // RocksDB creates the directory itself, and leaves the newer memtables out.
+            std::filesystem::remove_all(directory);
+            check(checkpoint->CreateCheckpoint(directory, /*log_size_for_flush=*/UINT64_MAX));
+            // A later memtable may have filled up meanwhile.
+            if (flushed_bookmark() != pinned) throw plimsoll::NotNow();
         };
+    }
+
+    /// Returns the sum of a property over all column families.
+    uint64_t property(const std::string &name) const {
+        uint64_t sum = 0;
+        if (!db_->GetAggregatedIntProperty(name, &sum)) throw std::runtime_error("RocksDB lacks the property " + name);
+        return sum;
+    }
+
+    /// Returns how far the table files are. Each batch writes the bookmark, and all families flush together.
+    std::string flushed_bookmark() const {
+        rocksdb::ReadOptions flushed;
+        flushed.read_tier = rocksdb::kPersistedTier;
+        return stored_bookmark(flushed);
+    }
+
+    std::string stored_bookmark(const rocksdb::ReadOptions &options) const {
+        std::string stored;
+        const rocksdb::Status status = db_->Get(options, bookmarks_, BOOKMARK, &stored);
+        if (!status.IsNotFound()) check(status);
+        return stored;
     }
 
     void load(const std::optional<std::string> &directory) override {
@@ -268,7 +278,6 @@ class RocksTables : public plimsoll::Engine {
     rocksdb::ColumnFamilyHandle *bookmarks_ = nullptr;
     /// The cluster's history. It is 0 from a `load` until the next bookmark, which means that the tables have no bookmark.
     uint64_t history_ = 0;
-    bool has_postponed_ = false;
 };
 
 #endif

@@ -88,7 +88,8 @@ class Engine {
     virtual void store_bookmark(plimsoll_bookmark /*bookmark*/) {}
 
     /// With bookmarks: makes the tables and their bookmark durable, and returns true. The log then drops their records without a
-    /// checkpoint. An engine that returns false is not asked again. May throw `NotNow`.
+    /// checkpoint. `last_bookmark` is called again after each sync, and must read the last bookmark from the tables. After false or
+    /// an exception, the engine is not asked again. May throw `NotNow`.
     virtual bool sync_tables() { return false; }
 
     /// Replaces the tables by the files in `directory`, or by empty tables. The first call after `last_bookmark`.

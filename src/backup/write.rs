@@ -16,6 +16,9 @@ use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
 /// Attempts to copy entries that the log drops meanwhile.
 const ATTEMPTS: u32 = 10;
 
+/// The attempts in which an engine that makes marks is asked for a checkpoint.
+const REQUESTED_SAVES_MAX: u32 = 2;
+
 /// Maximum number of bytes that are read in a second, so that the node still serves its clients.
 const BYTES_PER_SECOND: f64 = (100 << 20) as f64;
 
@@ -246,6 +249,10 @@ impl Copy<'_> {
             return Failure::Dropped;
         }
         if self.checkpoints.is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
+            if self.attempt >= REQUESTED_SAVES_MAX {
+                let remedy = "raise log.capacity_mib, or back up at a quieter time";
+                return format!("the log of node {} wraps around while its engine saves; {remedy}", self.node).into();
+            }
             let saved = self.client.save_checkpoint(self.node, Duration::MAX);
             return saved
                 .map_or_else(|error| format!("the backup needs a checkpoint: {error}").into(), |()| Failure::Dropped);

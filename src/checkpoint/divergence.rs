@@ -9,7 +9,7 @@ use crate::watermark::hints::TableStanding;
 /// The names of the marks, the worse first. Each is a directory, because creating one follows no symbolic link.
 const MARKS: [(TableStanding, &str); 2] = [(TableStanding::Diverged, "diverged"), (TableStanding::Doubted, "disputed")];
 
-const FAILED_TRIAL: &str = "trial-failed";
+const LOAD_DIFFERS: &str = "load-differs";
 
 impl CheckpointStore {
     fn mark(&self) -> Option<(TableStanding, &'static str)> {
@@ -31,13 +31,13 @@ impl CheckpointStore {
         self.sync()
     }
 
-    /// Returns whether the trial of a first checkpoint has failed, and none has passed since.
-    pub(crate) fn has_failed_trial(&self) -> bool {
-        self.directory.join(FAILED_TRIAL).exists()
+    /// Returns whether a load has given another digest than was saved, and nothing shows a mend since.
+    pub(crate) fn has_differing_load(&self) -> bool {
+        self.directory.join(LOAD_DIFFERS).exists()
     }
 
-    pub(crate) fn set_failed_trial(&self, has_failed: bool) -> io::Result<()> {
-        self.set_mark(FAILED_TRIAL, has_failed).and_then(|()| self.sync())
+    pub(crate) fn set_differing_load(&self, differs: bool) -> io::Result<()> {
+        self.set_mark(LOAD_DIFFERS, differs).and_then(|()| self.sync())
     }
 
     fn set_mark(&self, name: &str, is_set: bool) -> io::Result<()> {

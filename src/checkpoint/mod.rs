@@ -13,7 +13,7 @@
 //!             0000000007.of-FOUNDING/  set aside, because it may belong to another cluster
 //!             0000000007.X.foreign/    set aside, because its author belongs to another cluster
 //!             0000000007.X.diverged/   set aside until it is replaced, because its author's tables have diverged
-//!             trial-failed/            empty: no engine saves a first checkpoint without a trial
+//!             load-differs/            empty: a load has given another digest, so a first checkpoint needs a trial
 //!             damage-found/            empty: a reader asks the node to check the newest checkpoint
 //!             diverged/ or disputed/   empty: the engine's tables differ from the majority, or from a peer
 //! ```

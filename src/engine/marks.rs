@@ -8,7 +8,7 @@ use core::time::Duration;
 use super::ledger::Ledger;
 use super::options::LeadershipOptions;
 use super::saves::{CHECKPOINT_PAUSES, has_usable_tables};
-use crate::limits::CHECKPOINT_FROM_PERMILLE;
+use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
 use crate::types::{ClusterLevel, Index, NodeId, Time};
 use crate::watermark::need::covers;
 use crate::wire::engine::MarkSurvey;
@@ -20,7 +20,7 @@ const FAILURE_PAUSES: u32 = 25;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarkEnd {
     Marked,
-    /// The engine has no `sync_tables`.
+    /// The engine has no `sync_tables`, or that has failed.
     Declined,
     Postponed,
     Failed,
@@ -32,7 +32,7 @@ pub(crate) struct MarkSchedule {
     pause: Duration,
     /// Whether the engine keeps bookmarks, and has not declined.
     pub(super) is_possible: bool,
-    has_failed: bool,
+    last_end: MarkEnd,
     /// The entries that the node's mark covers. Tables that are behind must not replace it, because the tables that
     /// reach it may only be unmounted.
     marked: Vec<Index>,
@@ -50,12 +50,13 @@ pub(super) fn is_source(node: NodeId, ledger: &Ledger) -> bool {
 impl MarkSchedule {
     pub(super) fn new(options: &LeadershipOptions) -> MarkSchedule {
         let pause = CHECKPOINT_PAUSES * options.long_pause();
-        MarkSchedule { pause, is_possible: false, has_failed: false, marked: Vec::new(), next_at: Time(0) }
+        MarkSchedule { pause, is_possible: false, last_end: MarkEnd::Marked, marked: Vec::new(), next_at: Time(0) }
     }
 
     /// Whether marks make room in the log, so that it needs no checkpoint.
     pub(super) fn makes_room(&self, ledger: &Ledger) -> bool {
-        self.is_allowed(ledger) && !self.has_failed
+        let has_time = self.last_end == MarkEnd::Postponed && ledger.log_used_permille < CHECKPOINT_OVERDUE_PERMILLE;
+        self.is_allowed(ledger) && (self.last_end == MarkEnd::Marked || has_time)
     }
 
     fn is_allowed(&self, ledger: &Ledger) -> bool {
@@ -82,7 +83,7 @@ impl MarkSchedule {
     /// Notes the end of the attempt.
     pub(crate) fn end(&mut self, now: Time, end: MarkEnd, ledger: &mut Ledger) {
         self.is_possible = end != MarkEnd::Declined;
-        self.has_failed = end == MarkEnd::Failed || self.has_failed && end == MarkEnd::Postponed;
+        self.last_end = end;
         self.next_at = now.plus(self.pause * if end == MarkEnd::Failed { FAILURE_PAUSES } else { 1 });
         if end == MarkEnd::Marked {
             self.marked.clone_from(&ledger.read);

@@ -105,7 +105,7 @@ pub use crate::wire::engine::EngineState;
 /// The functions that an engine supplies to a [`Takeover`].
 ///
 /// One thread of the takeover calls them, one at a time. A panic ends the takeover: no further function is called, and
-/// the engine of another node starts to lead. So does an error, except in a checkpoint, a load or a digest.
+/// the engine of another node starts to lead. So does an error, except in a save, a sync, a load or a digest.
 /// `last_bookmark` and `load` may take any time. If another function takes longer than [`TakeoverOptions::timeout`],
 /// another engine starts to lead, too. `save` gets four times as long.
 pub trait Engine: Send + 'static {
@@ -171,8 +171,9 @@ pub trait Engine: Send + 'static {
     /// The log then drops these records without a checkpoint, and the engine saves only when another node, a backup or
     /// an operator needs one. That suits large tables whose files change in place.
     ///
-    /// Called only if [`Engine::last_bookmark`] has returned a value. An engine that returns false is not asked again.
-    /// After an error, the engine saves checkpoints until a later call succeeds. The call has the time of `save`.
+    /// Called only if [`Engine::last_bookmark`] has returned a value. That function is called again after each sync,
+    /// and must read the last bookmark from the tables. After false or an error, the engine saves checkpoints instead,
+    /// and is not asked again. An error of the kind `WouldBlock` only postpones the sync. It has the time of `save`.
     fn sync_tables(&mut self) -> io::Result<bool> {
         Ok(false)
     }

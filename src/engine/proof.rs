@@ -24,8 +24,9 @@ pub(crate) struct SaveProof {
     pub(crate) stage: ProofStage,
     /// `None` while the node has not answered.
     pub(super) survey: Option<ProofSurvey>,
-    /// Whether a trial has failed, and none has passed since. The node's disk keeps this for later processes.
-    pub(crate) needs_trial: bool,
+    /// Whether a load has given another digest, and nothing shows a mend since. The node's disk keeps this for the
+    /// status, and for later processes.
+    pub(crate) has_seen_difference: bool,
     /// Whether a trial has failed beside this process. It has the same `save` then, whatever a later trial shows.
     has_witnessed_failure: bool,
 }
@@ -74,21 +75,20 @@ impl SaveProof {
         if !survey.at(&[ProofStage::Proved]).is_empty() {
             self.adopt();
         }
-        let is_doubted = self.needs_trial || !survey.at(&[ProofStage::Failed, ProofStage::Retrying]).is_empty();
-        self.needs_trial = is_doubted && self.stage != ProofStage::Proved;
+        let is_open = self.stage != ProofStage::Proved && survey.is_first();
+        let is_own = matches!(self.stage, ProofStage::Failed | ProofStage::Refuted) || self.has_witnessed_failure;
+        self.has_seen_difference = is_own || is_open && (self.has_seen_difference || !failed.is_empty());
     }
 
     /// Notes whether loaded tables had the digest with which they were saved.
     pub(super) fn on_loaded(&mut self, is_equal: bool) {
         match (self.halts_engine(), is_equal) {
             (true, true) => self.stage = ProofStage::Proved,
-            (true, false) => {
-                self.stage = ProofStage::Failed;
-                self.needs_trial = true;
-            }
+            (true, false) => self.stage = ProofStage::Failed,
             (false, true) => self.adopt(),
             (false, false) => self.stage = ProofStage::Refuted,
         }
+        self.has_seen_difference |= !is_equal;
     }
 
     /// Takes the proof of another engine.
@@ -151,7 +151,8 @@ impl TrialTurns {
             return Clearance::Wait;
         }
         proof.stage = ProofStage::Awaiting;
-        let without_trial = if proof.needs_trial { Clearance::Refuse } else { Clearance::Save };
+        let needs_trial = proof.has_seen_difference || !peers(&[ProofStage::Retrying]).is_empty();
+        let without_trial = if needs_trial { Clearance::Refuse } else { Clearance::Save };
         let has_waited = self.urgent_since.is_some_and(|since| now.since(since) >= FOLLOWER_RENEWALS * self.renewal);
         if has_waited || self.followers(survey, ledger).is_empty() { without_trial } else { Clearance::Wait }
     }

@@ -34,6 +34,8 @@ pub(crate) struct EngineHints {
     pub(crate) counts_mark: AtomicBool,
     /// Whether the engine has started with tables that do not reach its mark.
     pub(crate) has_unmatched_mark: AtomicBool,
+    /// Whether the node's disk says that a load has given another digest.
+    pub(crate) has_differing_load: AtomicBool,
     /// The free space for each lane's log, besides that for the next checkpoint.
     spare_bytes: AtomicU64,
     /// The [`TableStanding`] on the node's disk.

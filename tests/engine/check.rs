@@ -30,6 +30,7 @@ enum Mistake {
     LoadKeepsRowsOfAFailedCall,
     LoadPanics,
     LoadKeepsTheBookmark,
+    ForgetsTheBookmark,
     ApplyWritesThrough,
     FlushIsNotAtomic,
     LoadIsNotAtomic,
@@ -127,7 +128,9 @@ impl Engine for Counters {
     }
 
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
-        self.staged_bookmark = bookmark;
+        if !self.has(Mistake::ForgetsTheBookmark) {
+            self.staged_bookmark = bookmark;
+        }
         Ok(())
     }
 
@@ -148,6 +151,10 @@ impl Engine for Counters {
             *self.tables.lock().unwrap() = <[_; 2]>::from(rows.split_at(first as usize)).map(decode);
         }
         Ok(self.is_durable.then_some(self.bookmark))
+    }
+
+    fn sync_tables(&mut self) -> io::Result<bool> {
+        Ok(true)
     }
 
     fn prepare_save_in(&mut self, directory: &Path) -> io::Result<Option<PinnedView>> {
@@ -286,6 +293,7 @@ planted! {
     rows_of_a_failed_load_are_found: LoadKeepsRowsOfAFailedCall, false, Replacement;
     panic_in_a_load_is_reported: LoadPanics, false, Replacement;
     loaded_bookmark_is_found: LoadKeepsTheBookmark, true, Kill;
+    forgotten_bookmark_is_found: ForgetsTheBookmark, true, Sync;
     rows_beyond_the_bookmark_are_found: ApplyWritesThrough, true, Kill;
     flush_in_two_steps_is_found: FlushIsNotAtomic, true, Kill;
     load_in_two_steps_is_found: LoadIsNotAtomic, true, Kill;

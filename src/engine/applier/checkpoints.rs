@@ -149,7 +149,22 @@ impl<E: Engine> Applier<E> {
         }
         ledger.task = ApplierTask::Saving;
         drop(ledger);
-        Some(self.engine.sync_tables())
+        Some(self.sync())
+    }
+
+    /// Returns whether the engine has synced its tables. Reads their bookmark back, because a restart relies on it.
+    pub(crate) fn sync(&mut self) -> io::Result<bool> {
+        if !self.engine.sync_tables()? {
+            return Ok(false);
+        }
+        let stored = self.engine.last_bookmark()?.unwrap_or_default();
+        if stored == self.flushed {
+            return Ok(true);
+        }
+        let [stored, flushed] = [stored, self.flushed].map(|it| format!("{} of history {:014x}", it.stamp, it.history));
+        Err(io::Error::other(format!(
+            "`last_bookmark` then returns {stored}, but the last `flush` had to store {flushed}, even without records"
+        )))
     }
 
     /// Returns the checkpoint that is due. The caller begins it before it reads on, and tells the schedule of its end.

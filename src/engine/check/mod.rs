@@ -77,6 +77,9 @@ pub enum EngineRule {
     /// A checkpoint's files must stay as they are.
     #[error("a file that is linked into a checkpoint must never change")]
     LinkedFiles,
+    /// A sync must leave the last bookmark in the tables.
+    #[error("after `sync_tables`, the tables must hold their last bookmark, also for an engine that is opened again")]
+    Sync,
     /// After a kill, the tables must match their bookmark.
     #[error("after a kill, the tables must hold exactly the records up to their bookmark, and `load` must delete it")]
     Kill,

@@ -107,6 +107,7 @@ impl<E: Engine> SeedRun<'_, E> {
         let begun = Instant::now();
         self.lead(next_record)?;
         let is_durable = self.check_determinism()?;
+        self.check_syncs()?;
         let checkpoints = self.check_checkpoints()?;
         self.check_replacements(&checkpoints)?;
         if let Some(path) = options.earlier_checkpoint.as_ref().filter(|_| is_first_seed) {
@@ -179,6 +180,28 @@ impl<E: Engine> SeedRun<'_, E> {
             self.rule = EngineRule::DeadRecords;
         }
         result.map(|()| follower.is_durable)
+    }
+
+    /// Syncs after a record and after an epoch's end, which has a `flush` without records. Then opens the tables again.
+    fn check_syncs(&mut self) -> Result<(), String> {
+        self.rule = EngineRule::Sync;
+        let mut synced = self.open("synced")?;
+        synced.rewind()?;
+        let epoch_end = self.script.iter().position(|entry| entry.record.is_empty()).unwrap_or_default();
+        for end in [epoch_end, epoch_end + 1] {
+            synced.follow(&self.script, end)?;
+            if !synced.sync()? {
+                return Ok(());
+            }
+        }
+        drop(synced);
+        let mut restarted = self.open("synced")?;
+        restarted.rewind()?;
+        restarted.follow(&self.script, epoch_end)?;
+        if !restarted.is_ahead() {
+            return Err("it is opened without the bookmark of its last sync".to_owned());
+        }
+        restarted.follow(&self.script, epoch_end + SEQUEL_ENTRIES)
     }
 
     /// Saves an early checkpoint whose view is written late, and a late checkpoint. Loads each into an empty engine.

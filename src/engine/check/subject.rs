@@ -132,6 +132,16 @@ impl<E: Engine> Subject<E> {
         digest.ok_or_else(|| "the engine has no `digest_tables`; add it".to_owned())
     }
 
+    /// Returns whether the engine has durable tables, and has synced them.
+    pub(super) fn sync(&mut self) -> Result<bool, String> {
+        Ok(self.is_durable && insist("`sync_tables`", || self.applier.sync())?)
+    }
+
+    /// Whether the engine was opened with a bookmark that it has not reached yet.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.applier.is_ahead()
+    }
+
     /// Goes to the log's beginning. Loads empty tables, unless the engine was just opened and has a bookmark.
     pub(super) fn rewind(&mut self) -> Result<(), String> {
         self.replay = empty_log();

@@ -76,7 +76,7 @@ impl Engines {
 
     fn restart(&mut self, at: usize) {
         let mut member = Member::new(at as u32 + 1, self.members[at].state);
-        member.ledger.proof.needs_trial = self.members[at].ledger.proof.needs_trial;
+        member.ledger.proof.has_seen_difference = self.members[at].ledger.proof.has_seen_difference;
         self.members[at] = member;
     }
 }
@@ -156,7 +156,7 @@ fn witnesses_of_a_failed_trial_refuse_until_they_restart() {
     assert_eq!(engines.renew(), [Refuse, Wait, Save]);
     engines.restart(0);
     assert_eq!(engines.renew(), [Save, Wait, Save]);
-    assert!(!engines.members[0].ledger.proof.needs_trial);
+    assert!(!engines.members[0].ledger.proof.has_seen_difference);
 }
 
 #[test]

@@ -88,6 +88,14 @@ impl<E: Engine> ApplyThread<'_, E> {
     }
 
     pub(super) fn run(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
+        let result = self.serve(may_lack_save);
+        if lock(&self.shared.state.ledger).proof.has_seen_difference {
+            self.saver.trial.store_failure(true, self.shared, &self.replica);
+        }
+        result
+    }
+
+    fn serve(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
         let shared = self.shared;
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
         self.note_history();

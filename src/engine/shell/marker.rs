@@ -20,18 +20,22 @@ pub(super) fn mark_if_due(
     retries: &mut RetryLog,
 ) {
     let Some(synced) = applier.sync_if_due(shared.now(), &shared.state) else { return };
-    let write = || {
+    let write = || -> io::Result<()> {
         let author = shared.author().ok_or(ErrorKind::WouldBlock)?;
         replica.checkpoints()?.write_mark(&replica.mark(author)?)
     };
-    let explain =
-        |error: io::Error| io::Error::new(error.kind(), format!("the engine's `sync_tables` has failed: {error}"));
-    let end = match synced.map_err(explain).and_then(|has_synced| has_synced.then(write).transpose()) {
-        Ok(Some(())) => MarkEnd::Marked,
+    let end = match synced.map(|has_synced| has_synced.then(write)) {
+        Ok(Some(Ok(()))) => MarkEnd::Marked,
         Ok(None) => MarkEnd::Declined,
-        Err(error) if error.kind() == ErrorKind::WouldBlock => MarkEnd::Postponed,
+        Err(error) | Ok(Some(Err(error))) if error.kind() == ErrorKind::WouldBlock => MarkEnd::Postponed,
+        // After a failed sync, the kernel may have dropped pages, and a later sync would not tell.
         Err(error) => {
-            retries.report_cause("saves whole checkpoints until a mark succeeds:", &error.to_string());
+            retries
+                .report(format_args!("saves whole checkpoints from now on, because `sync_tables` has failed: {error}"));
+            MarkEnd::Declined
+        }
+        Ok(Some(Err(error))) => {
+            retries.report_cause("saves whole checkpoints until it can write a mark:", &error.to_string());
             MarkEnd::Failed
         }
     };

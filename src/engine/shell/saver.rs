@@ -208,9 +208,9 @@ impl Saver<'_> {
         }
         let ledger = lock(&shared.state.ledger);
         let is_halted = ledger.proof.halts_engine();
-        let needs_trial = ledger.proof.needs_trial;
+        let has_seen_difference = ledger.proof.has_seen_difference;
         drop(ledger);
-        self.trial.store_failure(needs_trial, shared, replica);
+        self.trial.store_failure(has_seen_difference, shared, replica);
         if is_halted || replica.has_ended() {
             return is_halted;
         }

@@ -25,7 +25,7 @@ pub(super) struct Trial {
     /// The digest of the tables on trial. A manifest has none before the cluster's level has risen.
     pub(super) digest: Option<TableDigest>,
     pub(super) checkpoint: Option<SealedCheckpoint>,
-    /// Whether the node's disk says that a trial has failed.
+    /// Whether the node's disk says that a load has given another digest.
     pub(super) is_failure_stored: bool,
     load_at: Time,
     store_at: Time,
@@ -90,24 +90,24 @@ impl Trial {
         Ok(applier.load_on_trial(tables, replica.replay().epochs(), &shared.state))
     }
 
-    /// Lets later processes know whether a trial has failed.
+    /// Lets the node and later processes know whether a load has given another digest.
     #[inline]
     pub(super) fn store_failure(&mut self, has_failed: bool, shared: &SharedTakeover, replica: &Replica) {
         if has_failed == self.is_failure_stored || shared.now() < self.store_at {
             return;
         }
-        match replica.checkpoints().and_then(|store| store.set_failed_trial(has_failed)) {
+        match replica.checkpoints().and_then(|store| store.set_differing_load(has_failed)) {
             Ok(()) => self.is_failure_stored = has_failed,
             Err(error) => {
                 self.store_at = shared.now().plus(RETRY_PAUSE);
-                self.retries.report(format_args!("cannot store the result of a checkpoint's trial: {error}"));
+                self.retries.report(format_args!("cannot store whether its checkpoints load: {error}"));
             }
         }
     }
 
     /// Takes the result that an earlier process has stored.
     pub(super) fn restore(&mut self, shared: &SharedTakeover, replica: &Replica) {
-        self.is_failure_stored = replica.checkpoints().is_ok_and(|store| store.has_failed_trial());
-        lock(&shared.state.ledger).proof.needs_trial |= self.is_failure_stored;
+        self.is_failure_stored = replica.checkpoints().is_ok_and(|store| store.has_differing_load());
+        lock(&shared.state.ledger).proof.has_seen_difference |= self.is_failure_stored;
     }
 }

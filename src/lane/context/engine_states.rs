@@ -56,6 +56,7 @@ impl<P: Platform> Context<P> {
         }
         if let Some(table) = self.streams.as_ref().map(|streams| &streams.table) {
             report.note(Symptom::SaveLacksSpace, table.fetch_lacks_space.load(Ordering::Relaxed));
+            report.note(Symptom::LoadDiffers, table.hints.has_differing_load.load(Ordering::Relaxed));
             report.note(Symptom::Outrun, table.hints.is_outrun.load(Ordering::Relaxed));
             let is_lost = table.has_lost_checkpoint() && !table.has_damaged_checkpoint();
             let has_unmatched_mark = table.hints.has_unmatched_mark.load(Ordering::Relaxed);

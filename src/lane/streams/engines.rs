@@ -18,8 +18,10 @@ use crate::lane::{Observer, Platform};
 use crate::types::{Access, ClusterLevel, NodeId, SharedBytes, Time};
 use crate::watermark::REGISTRY_SHARD;
 use crate::watermark::hints::PublishedHints;
-use crate::wire::client::{LeaseAnswer, LeaseReport, LeaseRequest, Outcome, ResyncProblem, ResyncStep, SaveAnswer};
-use crate::wire::engine::{EngineMessage, EngineState, padded};
+use crate::wire::client::{
+    LeaseAnswer, LeaseReport, LeaseRequest, Outcome, ResyncProblem, ResyncStep, SaveAnswer, SaveProblem,
+};
+use crate::wire::engine::{EngineMessage, EngineState, ProofStage, padded};
 
 /// Election timeouts after which a peer's note no longer counts. Peers repeat it twice in each election timeout.
 const NOTE_TIMEOUTS: u32 = 4;
@@ -299,6 +301,9 @@ impl Shard {
             watch.save_requests.answer(&mut cx.clients, terms.saves.answered, answer);
             if terms.note.has_diverged {
                 watch.save_requests.answer(&mut cx.clients, u32::MAX, SaveAnswer::Diverged);
+            }
+            if ProofStage::from_number(watch.report.card.proof) == ProofStage::Failed {
+                watch.save_requests.answer(&mut cx.clients, u32::MAX, SaveAnswer::Failed(SaveProblem::Engine));
             }
             if let Some(streams) = &cx.streams {
                 watch.resync.review(&mut cx.clients, &streams.table.hints, watch.report.resync, cx.now);

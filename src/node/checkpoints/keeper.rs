@@ -272,6 +272,7 @@ impl Keeper {
         let age = ReportedTime::from(written.map(|time| time.elapsed().unwrap_or_default()));
         self.table.hints.checkpoint_age.store(age.0, Ordering::Relaxed);
         self.table.hints.set_mark(self.store.standing());
+        self.table.hints.has_differing_load.store(self.store.has_differing_load(), Ordering::Relaxed);
     }
 
     /// Takes the scrubber's report, and returns whether the newest checkpoint is damaged. The log then keeps its

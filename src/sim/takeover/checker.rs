@@ -98,6 +98,7 @@ impl Engine for RecordingEngine {
     }
 
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
+        self.bookmark = Some(bookmark);
         self.record(EngineCall::StoreBookmark(bookmark))
     }
 

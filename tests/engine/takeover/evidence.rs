@@ -60,6 +60,7 @@ fn engine_serves_no_incomplete_checkpoint_unless_its_digest_has_another_version(
     );
     assert!(second.observed().led.is_empty());
     drop(second);
+    wait_for("the problem", || has_problem(&cluster, "checkpoint_incomplete"));
     Member::with_tables(node.takeover_options(), tables(2, false)).takeover.wait_until_leading(PATIENCE).unwrap();
 }
 
@@ -124,7 +125,7 @@ fn failed_trial_keeps_all_records_until_the_engine_is_mended() {
     assert!(matches!(save(&cluster, at), Err(CheckpointRequestError::Failed { .. })));
     wait_for("the problem", || has_problem(&cluster, "checkpoint_incomplete"));
     let right = members[at].digest();
-    wait_for("the mark", || cluster.config(NodeId(at as u32 + 1)).checkpoints().join("trial-failed").exists());
+    wait_for("the mark", || cluster.config(NodeId(at as u32 + 1)).checkpoints().join("load-differs").exists());
 
     members.clear();
     let lone = [beside(&cluster, at as u32 + 1, tables(1, true))];
@@ -138,7 +139,7 @@ fn failed_trial_keeps_all_records_until_the_engine_is_mended() {
     assert_eq!(members[0].digest(), right);
     wait_for("a checkpoint", || save(&cluster, at).is_ok());
     wait_for("a sound cluster", || overview(&cluster).is_well());
-    wait_for("no mark", || (1..=3).all(|id| !cluster.config(NodeId(id)).checkpoints().join("trial-failed").exists()));
+    wait_for("no mark", || (1..=3).all(|id| !cluster.config(NodeId(id)).checkpoints().join("load-differs").exists()));
 }
 
 #[test]

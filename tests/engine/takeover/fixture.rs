@@ -67,7 +67,8 @@ pub(super) struct Observed {
     pub(super) bookmark: Option<Bookmark>,
     /// The number of syncs, in an engine that makes marks.
     pub(super) syncs: Option<u32>,
-    pub(super) fails_syncs: bool,
+    pub(super) postpones_syncs: bool,
+    pub(super) forgets_bookmarks: bool,
     /// Calls of this function do not return.
     pub(super) blocks: Option<&'static str>,
     /// Whether a call is being blocked.
@@ -173,14 +174,17 @@ impl Engine for Counter {
     }
 
     fn store_bookmark(&mut self, bookmark: Bookmark) -> io::Result<()> {
-        self.0.lock().unwrap().bookmark = Some(bookmark);
+        let mut observed = self.0.lock().unwrap();
+        if !observed.forgets_bookmarks {
+            observed.bookmark = Some(bookmark);
+        }
         Ok(())
     }
 
     fn sync_tables(&mut self) -> io::Result<bool> {
         let mut observed = self.0.lock().unwrap();
-        if observed.fails_syncs {
-            return Err(io::Error::other("the disk has failed"));
+        if observed.postpones_syncs {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
         observed.syncs = observed.syncs.map(|syncs| syncs + 1);
         Ok(observed.syncs.is_some())

@@ -165,12 +165,17 @@ fn engine_with_a_decayed_mark_gets_a_checkpoint() {
 }
 
 #[test]
-fn engine_saves_checkpoints_while_it_cannot_sync() {
+fn engine_saves_checkpoints_if_it_does_not_sync_its_bookmark() {
     let (_cluster, members) = wrapped("marks-failing");
-    let before = saves(&members);
-    members.iter().for_each(|member| member.observed().fails_syncs = true);
-    wrap(&members);
-    assert!(saves(&members).iter().zip(before).all(|(now, before)| *now > before));
+    for forgets_bookmarks in [false, true] {
+        let before = saves(&members);
+        for member in &members {
+            member.observed().forgets_bookmarks = forgets_bookmarks;
+            member.observed().postpones_syncs = !forgets_bookmarks;
+        }
+        wrap(&members);
+        assert_ne!(saves(&members), before);
+    }
 }
 
 #[test]
