@@ -194,6 +194,8 @@ impl LossRun {
                 return false;
             }
             if self.shards().all(|shard| self.is_served(shard)) {
+                // A node that loses its power before the end of a doubt is durable has that doubt again.
+                self.run_for(self.simulator.plan.election_ns);
                 return true;
             }
             for shard in self.shards() {

@@ -215,10 +215,9 @@ fn stretch_ends_at_a_full_filesystem() {
     write_segments(&mut log, 6);
     log.stretch_by(8 * SEGMENT_BYTES);
     write_segments(&mut log, 2);
-    let segments = log.disk().image.0.len();
     log.disk_mut().no_space = true;
     write_segments(&mut log, 6);
-    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (segments, 4 * SEGMENT_BYTES));
+    assert_eq!((log.disk().image.0.len(), log.space().usage().capacity_bytes), (6, 4 * SEGMENT_BYTES));
     log.stretch_by(0);
     write_segments(&mut log, 3);
     assert!(log.disk().image.0.len() == 4 && log.writer.head().no_space.is_none());

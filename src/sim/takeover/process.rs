@@ -363,7 +363,10 @@ impl EngineProcess {
         {
             let is_wrong = world.flaws.check_save(self.node)?;
             if matches!(due, DueSave::Refused) {
-                return Err("it refuses to save, although no trial has failed".to_owned());
+                let end = SaveEnd::Failed(SaveProblem::Engine);
+                self.applier.saves.end(Time(env.now_ns), end, &mut lock(&self.state.ledger));
+                let is_right = world.failing_ppm > 0;
+                return is_right.then_some(()).ok_or_else(|| "it refuses to save, although no load fails".to_owned());
             }
             let is_on_trial = lock(&self.state.ledger).proof.halts_engine();
             if is_on_trial && self.tables.leading().is_some() {
