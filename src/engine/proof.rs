@@ -5,7 +5,8 @@
 //! still has all records then, and the other engines save nothing meanwhile. Followers that have caught up offer the
 //! trial, and the lowest takes it. They know each other's offers a moment late; if two try at once, only time is lost.
 //!
-//! Where no follower can try, the checkpoints count as unchecked, unless a trial has failed before.
+//! If a trial hangs until the checkpoint is urgent, the next follower tries, too. Where no follower can try,
+//! the checkpoints count as unchecked, unless a trial has failed before.
 
 use core::time::Duration;
 
@@ -15,7 +16,7 @@ use super::turns::NOTICE_RENEWALS;
 use crate::types::{NodeId, NodeSet, Time};
 use crate::wire::engine::{ProofStage, ProofSurvey};
 
-/// The longest wait of an urgent checkpoint for a follower that catches up, in renewals of the lease.
+/// The longest wait of an urgent checkpoint for a follower that catches up or is on trial, in renewals of the lease.
 const FOLLOWER_RENEWALS: u32 = 600;
 
 /// An engine's knowledge of whether its checkpoints can be loaded.
@@ -60,6 +61,8 @@ pub(super) struct TrialTurns {
     renewal: Duration,
     offered_at: Option<Time>,
     urgent_since: Option<Time>,
+    /// The time since which another engine has been on trial.
+    tried_since: Option<Time>,
 }
 
 impl SaveProof {
@@ -112,6 +115,7 @@ impl TrialTurns {
             renewal: options.long_pause(),
             offered_at: None,
             urgent_since: None,
+            tried_since: None,
         }
     }
 
@@ -136,7 +140,9 @@ impl TrialTurns {
             None => return Clearance::Wait,
         };
         let peers = |stages: &[ProofStage]| survey.at(stages).without(self.node);
-        if !peers(&[ProofStage::Trying]).is_empty() {
+        self.tried_since = (!peers(&[ProofStage::Trying]).is_empty()).then(|| self.tried_since.unwrap_or(now));
+        let is_overdue = |since| self.urgent_since.is_some() && now.since(since) >= FOLLOWER_RENEWALS * self.renewal;
+        if self.tried_since.is_some_and(|since| !(is_fit && is_overdue(since))) {
             return Clearance::Wait;
         }
         if is_fit && (wish.is_wanted || offered_at.is_some() || !peers(&[ProofStage::Awaiting]).is_empty()) {

@@ -85,9 +85,21 @@ impl Engines {
 fn one_follower_tries_and_nobody_saves_before_it_has_passed() {
     let mut engines = Engines::three();
     assert_eq!(engines.run(10), Some(vec![Wait, Trial, Wait]));
+    engines.members.iter_mut().for_each(|member| member.wish.is_urgent = false);
     assert_eq!(engines.run(3 * FOLLOWER_RENEWALS), None);
     engines.members[1].ledger.proof.on_loaded(true);
     assert_eq!(engines.renew(), [Save, Save, Save]);
+}
+
+#[test]
+fn follower_whose_load_hangs_leaves_an_urgent_trial_to_the_next() {
+    let mut engines = Engines::three();
+    assert_eq!(engines.run(10), Some(vec![Wait, Trial, Wait]));
+    assert_eq!(engines.run(FOLLOWER_RENEWALS), None);
+    assert_eq!(engines.run(10), Some(vec![Wait, Wait, Trial]));
+    assert_eq!(engines.run(3 * FOLLOWER_RENEWALS), None, "the leader saves nothing without a proof");
+    engines.members[2].ledger.proof.on_loaded(true);
+    assert_eq!(engines.renew(), [Save, Wait, Save]);
 }
 
 #[test]

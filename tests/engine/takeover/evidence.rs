@@ -1,15 +1,16 @@
 //! The digest and the author in a checkpoint, and the trial of a cluster's first checkpoint.
 
 use std::fs;
+use std::process::Command;
 
 use plimsoll::checkpoint::Manifest;
 use plimsoll::client::CheckpointRequestError;
 use plimsoll::{CheckpointStore, TakeoverErrorKind};
 
 use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, start_with_sockets};
-use super::saves::{assert_command, has_problem, overview};
+use super::saves::{Mounted, assert_command, has_problem, overview};
 use super::{LONG_BYTES, small};
-use crate::support::{wait_for, wait_for_some};
+use crate::support::{require_success, wait_for, wait_for_some};
 use crate::*;
 
 fn tables(digest_version: u32, omits_rows: bool) -> Observed {
@@ -151,6 +152,26 @@ fn trial_is_repeated_after_a_failed_load() {
     assert!((1..=3).all(|id| newest(&cluster, id).is_none()));
     members.iter().for_each(|member| member.observed().fails_loads = false);
     wait_for("a checkpoint", || (1..=3).any(|id| newest(&cluster, id).is_some()));
+    commit(&members, 0, 20, 10);
+    assert_equal_tables(&members, 40);
+}
+
+#[test]
+fn follower_without_room_for_its_trial_keeps_its_tables_and_leaves_the_trial_to_the_next() {
+    let (cluster, members) =
+        three_engines("evidence-room", || Observed { ballast_bytes: 600 << 10, ..tables(1, false) });
+    let at = leader(&members).0;
+    let first = usize::from(at == 0);
+    let store = cluster.config(NodeId(first as u32 + 1)).checkpoints();
+    // The checkpoint fits, and its private copy does not.
+    let mut mount = Command::new("mount");
+    if require_success("root", mount.args(["-t", "tmpfs", "-o", "size=1m", "plimsoll-test"]).arg(&store)).is_none() {
+        return;
+    }
+    let _mounted = Mounted(&store);
+    save(&cluster, at).unwrap();
+    assert!(newest(&cluster, at as u32 + 1).unwrap().author.unwrap().is_checked);
+    assert!(members[first].observed().saves > 0 && members[first].observed().loads == 0);
     commit(&members, 0, 20, 10);
     assert_equal_tables(&members, 40);
 }

@@ -46,6 +46,8 @@ pub(super) struct Observed {
     pub(super) lacks_save: bool,
     /// Whether `save` writes empty tables.
     pub(super) omits_rows: bool,
+    /// The length of a further file that `save` writes.
+    pub(super) ballast_bytes: usize,
     pub(super) panics_in_save: bool,
     /// Whether `save` writes a further file, and leaves `DIRECTORYtmp` behind.
     pub(super) leaves_scratch_file: bool,
@@ -90,6 +92,9 @@ fn write_digest(directory: &Path, digest: Digest, observed: &Observed) -> io::Re
         return Err(io::Error::other("No space left on device"));
     }
     let digest = if observed.omits_rows { Digest::default() } else { digest };
+    if observed.ballast_bytes > 0 {
+        fs::write(directory.join("ballast"), vec![1; observed.ballast_bytes])?;
+    }
     if observed.format > 0 {
         fs::write(directory.join("format"), [observed.format])?;
     }

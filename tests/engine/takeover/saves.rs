@@ -20,7 +20,7 @@ also_with_bundles!(
 );
 
 /// Unmounts a filesystem when it is dropped.
-struct Mounted<'a>(&'a Path);
+pub(super) struct Mounted<'a>(pub(super) &'a Path);
 
 impl Drop for Mounted<'_> {
     fn drop(&mut self) {
