@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use super::verify::read_origin;
 use super::{Backup, BackupOutput, charters, copied_base, decode_base, last_dropped, visit_entries};
-use crate::checkpoint::CheckpointStore;
+use crate::checkpoint::{Checkpoint, CheckpointStore};
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, RecordHeader, RecordRef, WriterState, encode_base};
-use crate::types::{Charter, ClusterId, EntryId, Index, NodeId, ShardId};
+use crate::types::{Charter, EntryId, Index, NodeId, ShardId};
 use crate::watermark::StreamBase;
 use crate::watermark::cut::{CopiedBase, CutOrigin, StreamCut};
 
 /// Attempts to copy entries that the log drops meanwhile.
 const ATTEMPTS: u32 = 10;
 
-/// The attempts in which an engine that makes marks is asked for a checkpoint.
-const REQUESTED_SAVES_MAX: u32 = 2;
+/// The pause between two looks for new entries, while the engine saves a checkpoint for the backup.
+const SAVE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Maximum number of bytes that are read in a second, so that the node still serves its clients.
 const BYTES_PER_SECOND: f64 = (100 << 20) as f64;
@@ -43,7 +43,20 @@ pub struct BackupSource {
 pub(super) enum Failure {
     /// The node has dropped entries meanwhile.
     Dropped,
+    /// The node's engine makes marks, and its checkpoint does not reach the log.
+    NeedsSave,
     Other(String),
+}
+
+/// The state that one attempt at a backup leaves to the next.
+#[derive(Default)]
+pub(super) struct Attempts {
+    /// The number of attempts that the log has outrun.
+    pub(super) outrun: u32,
+    /// The index before each shard's first entry when the backup began.
+    pub(super) bases: Vec<Index>,
+    /// Whether the engine saves a checkpoint while the entries are copied.
+    pub(super) requests_save: bool,
 }
 
 impl From<String> for Failure {
@@ -71,12 +84,13 @@ pub(crate) fn write_for_series(source: &BackupSource, directory: &Path) -> Resul
 }
 
 fn write_attempts(source: &BackupSource, directory: &Path, is_continued: bool) -> Result<Backup, String> {
-    let mut bases = Vec::new();
-    for attempt in 0..ATTEMPTS {
-        match write_once(source, attempt, is_continued, &mut bases, BackupOutput::create(directory)?) {
+    let mut attempts = Attempts::default();
+    while attempts.outrun < ATTEMPTS {
+        match write_once(source, &mut attempts, is_continued, BackupOutput::create(directory)?) {
             Ok(backup) => return Ok(backup),
             Err(Failure::Other(what)) => return Err(what),
-            Err(Failure::Dropped) => {}
+            Err(Failure::NeedsSave) if !attempts.requests_save => attempts.requests_save = true,
+            Err(Failure::Dropped | Failure::NeedsSave) => attempts.outrun += 1,
         }
     }
     Err(format!(
@@ -85,24 +99,15 @@ fn write_attempts(source: &BackupSource, directory: &Path, is_continued: bool) -
     ))
 }
 
-/// The first attempt fills `bases`: see [`Copy::bases`].
 pub(super) fn write_once(
     source: &BackupSource,
-    attempt: u32,
+    attempts: &mut Attempts,
     is_continued: bool,
-    bases: &mut Vec<Index>,
     mut output: BackupOutput,
 ) -> Result<Backup, Failure> {
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
-    // The checkpoint comes first: it must cover no entry that the backup lacks.
-    let newest =
-        source.checkpoints.as_ref().map(|store| store.check_standing().and_then(|()| store.newest())).transpose();
-    let checkpoint = newest.map_err(|error| error.to_string())?.flatten();
-    if let Some(checkpoint) = &checkpoint {
-        checkpoint.check_cluster(source.cluster.cluster).map_err(|error| error.to_string())?;
-        checkpoint.verify().map_err(|error| error.to_string())?;
-    }
-    let deadline = source.cluster.deadline;
+    // The checkpoint comes before the last entries: it must cover no entry that the backup lacks.
+    let mut checkpoint = if attempts.requests_save { None } else { open_checkpoint(source)? };
     output.charters = read_charters(client, source)?;
     if let Some(store) = &source.checkpoints {
         store.check_founding(client.founding(source.node)).map_err(|error| error.to_string())?;
@@ -113,41 +118,46 @@ pub(super) fn write_once(
     } else {
         output.alignment = CatalogAlignment::new(first_of_kafka..client.shards());
     }
-    let origin = checkpoint.as_ref().map_or_else(|| Ok(CutOrigin::empty()), |it| read_origin(it.path()))?;
+    let mut origin = origin_of(checkpoint.as_ref())?;
     let shards = (0..client.shards()).map(ShardId);
-    for shard in shards.clone().skip(bases.len()) {
+    for shard in shards.clone().skip(attempts.bases.len()) {
         let base = client.base(source.node, shard).map_err(|error| error.to_string())?;
-        bases.push(decode_base(&base.bytes, shard)?.0.index);
+        attempts.bases.push(decode_base(&base.bytes, shard)?.0.index);
     }
     output.has_bundles = client.has_bundles(source.node);
     // The consumers of a topic of streams may be behind the checkpoint.
     let may_serve_streams = first_of_kafka < client.shards() && !output.has_bundles;
-    let (cluster, has_streams, node) = (source.cluster.cluster, source.streams, source.node);
-    let mut copy = Copy {
-        client,
-        cluster,
-        has_streams,
-        node,
-        attempt,
-        checkpoints: source.checkpoints.as_ref(),
-        bases,
-        deadline,
-        begun: Instant::now(),
-        bytes: 0,
-        begins_at: (is_continued && !may_serve_streams).then_some(&origin),
-        copied: Vec::new(),
-    };
+    let mut copy = Copy { client, source, attempts, begun: Instant::now(), bytes: 0, copied: Vec::new() };
     for shard in shards {
-        let needs_checkpoint = source.checkpoints.is_some() && shard < source.first_reserved;
-        copy.copy_shard(&mut output, shard, needs_checkpoint.then_some(origin.covered(shard)))?;
+        let has_checkpoint = source.checkpoints.is_some() && !attempts.requests_save && shard < source.first_reserved;
+        let begins_at = (is_continued && !may_serve_streams).then_some(&origin);
+        copy.copy_shard(&mut output, shard, has_checkpoint.then_some(origin.covered(shard)), begins_at)?;
+    }
+    if attempts.requests_save {
+        checkpoint = copy.copy_during_save(&mut output)?;
+        origin = origin_of(checkpoint.as_ref())?;
     }
     if source.streams {
         copy.even_out(&mut output, &origin)?;
     }
     // A shard may have got its owner meanwhile.
     output.charters = read_charters(client, source)?;
+    // This may outlast many laps of the log, so it follows the entries.
+    checkpoint.iter().try_for_each(Checkpoint::verify).map_err(|error| error.to_string())?;
     let backup = Backup::without_shards(source.cluster.cluster, source.streams, checkpoint.is_some());
     Ok(output.finish(backup, checkpoint.as_ref(), None)?)
+}
+
+/// Opens the node's newest checkpoint, if it has any.
+fn open_checkpoint(source: &BackupSource) -> Result<Option<Checkpoint>, String> {
+    let Some(store) = &source.checkpoints else { return Ok(None) };
+    let newest = store.check_standing().and_then(|()| store.newest()).map_err(|error| error.to_string())?;
+    newest.iter().try_for_each(|it| it.check_cluster(source.cluster.cluster)).map_err(|error| error.to_string())?;
+    Ok(newest)
+}
+
+fn origin_of(checkpoint: Option<&Checkpoint>) -> Result<CutOrigin, String> {
+    checkpoint.map_or_else(|| Ok(CutOrigin::empty()), |checkpoint| read_origin(checkpoint.path()))
 }
 
 fn read_charters(client: &mut Client, source: &BackupSource) -> Result<Vec<Charter>, String> {
@@ -158,19 +168,10 @@ fn read_charters(client: &mut Client, source: &BackupSource) -> Result<Vec<Chart
 
 struct Copy<'a> {
     client: &'a mut Client,
-    cluster: ClusterId,
-    has_streams: bool,
-    node: NodeId,
-    checkpoints: Option<&'a CheckpointStore>,
-    /// Number of earlier attempts that the log has outrun.
-    attempt: u32,
-    /// The index before each shard's first entry when the backup began.
-    bases: &'a [Index],
-    deadline: Duration,
+    source: &'a BackupSource,
+    attempts: &'a Attempts,
     begun: Instant,
     bytes: u64,
-    /// The checkpoint after which the streams begin, unless they begin with the log.
-    begins_at: Option<&'a CutOrigin>,
     copied: Vec<CopiedShard>,
 }
 
@@ -181,18 +182,25 @@ struct CopiedShard {
 }
 
 impl Copy<'_> {
-    /// Copies the shard's committed entries. The log must have dropped none after `covered`.
-    fn copy_shard(&mut self, output: &mut BackupOutput, shard: ShardId, covered: Option<Index>) -> Result<(), Failure> {
-        let base = self.client.base(self.node, shard).map_err(|error| error.to_string())?;
-        let retention =
-            (self.attempt > 0).then(|| self.client.retention(self.node, shard, Instant::now() + self.deadline));
+    /// Copies the shard's committed entries. The log must have dropped none after `covered`. A stream begins after the
+    /// checkpoint `begins_at`, or else with the log.
+    fn copy_shard(
+        &mut self,
+        output: &mut BackupOutput,
+        shard: ShardId,
+        covered: Option<Index>,
+        begins_at: Option<&CutOrigin>,
+    ) -> Result<(), Failure> {
+        let base = self.client.base(self.source.node, shard).map_err(|error| error.to_string())?;
+        let retention = (self.attempts.outrun > 0)
+            .then(|| self.client.retention(self.source.node, shard, Instant::now() + self.source.cluster.deadline));
         let retention = retention.transpose().map_err(|error| error.to_string())?;
-        let (_, end) = self.client.read_index(shard, self.deadline).map_err(|error| {
+        let (_, end) = self.client.read_index(shard, self.source.cluster.deadline).map_err(|error| {
             format!(
                 "{error}. If the majority is lost for good, stop node {} and back up its disk with \
                  `--from`. Do not stop it if `plimsoll status` says that it has lost files; save its records with \
                  `plimsoll read --stale` or `plimsoll checkpoint` then",
-                self.node
+                self.source.node
             )
         })?;
         let (mut last, state) = decode_base(&base.bytes, shard)?;
@@ -200,7 +208,7 @@ impl Copy<'_> {
         let is_base_ahead = StreamBase::decode(state).is_some_and(|stream| stream.scanned > end);
         let charter = output.charters[shard.0 as usize];
         // Without streams, an engine writes plain records, and its checkpoints cover them.
-        let charter = if self.has_streams { charter } else { charter.without_sole_owner() };
+        let charter = if self.source.streams { charter } else { charter.without_sole_owner() };
         let is_continued = |covered: Index| covered >= dropped && covered > charter.foreign_through();
         let covered = covered.filter(|it| is_continued(*it) || charters::needs_checkpoint(&charter, end));
         let lacks_checkpoint = covered.is_some_and(|it| it < dropped) && charters::needs_checkpoint(&charter, dropped);
@@ -212,28 +220,28 @@ impl Copy<'_> {
         }
         let unneeded = retention.map_or(Index::ZERO, |retention| {
             // A shard that the log has left alone stays whole.
-            if retention.drops_oldest && covered.is_none() && last.index > self.bases[shard.0 as usize] {
+            if retention.drops_oldest && covered.is_none() && last.index > self.attempts.bases[shard.0 as usize] {
                 // Each attempt keeps the newer half of the entries of the previous one.
-                return Index(end.0 - (end.0.saturating_sub(last.index.0) >> self.attempt));
+                return Index(end.0 - (end.0.saturating_sub(last.index.0) >> self.attempts.outrun));
             }
             covered.unwrap_or_default().max(retention.released).min(end)
         });
         // The state in the base of a stream holds for every later base up to the entries that it includes.
         let scanned = StreamBase::decode(state).map_or(Index::ZERO, |stream| stream.scanned);
-        let unneeded = if self.has_streams { unneeded.min(scanned) } else { unneeded };
-        let saved = self.begins_at.and_then(|origin| origin.state(shard));
+        let unneeded = if self.source.streams { unneeded.min(scanned) } else { unneeded };
+        let saved = begins_at.and_then(|origin| origin.state(shard));
         let mut state = state.to_vec();
         let mut before = unneeded.max(last.index);
         if let Some(saved) = saved.filter(|saved| saved.position.is_open() && saved.scanned > before) {
             before = saved.scanned;
             state.clear();
             saved.encode(&mut state);
-        } else if before > last.index && !self.has_streams {
+        } else if before > last.index && !self.source.streams {
             state = self.state_at(shard, before, (last.index, &state))?;
         }
         if before > last.index {
             last = self.header_at(shard, before)?.id();
-            output.add_shard(last.index, &encode_base(self.cluster, shard, last, &state))?;
+            output.add_shard(last.index, &encode_base(self.source.cluster.cluster, shard, last, &state))?;
         } else {
             output.add_shard(last.index, &base.bytes)?;
         }
@@ -244,24 +252,54 @@ impl Copy<'_> {
     /// Another attempt helps only if the node now has a checkpoint that covers the dropped entries. An engine that
     /// makes marks saves one only on request.
     fn explain_uncovered(&mut self, shard: ShardId, dropped: Index) -> Failure {
-        let newest = self.checkpoints.and_then(|store| store.newest().ok().flatten());
+        let newest = self.source.checkpoints.as_ref().and_then(|store| store.newest().ok().flatten());
         if newest.is_some_and(|newest| newest.covered(shard) >= dropped) {
             return Failure::Dropped;
         }
-        if self.checkpoints.is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
-            if self.attempt >= REQUESTED_SAVES_MAX {
-                let remedy = "raise log.capacity_mib, or back up at a quieter time";
-                return format!("the log of node {} wraps around while its engine saves; {remedy}", self.node).into();
-            }
-            let saved = self.client.save_checkpoint(self.node, Duration::MAX);
-            return saved
-                .map_or_else(|error| format!("the backup needs a checkpoint: {error}").into(), |()| Failure::Dropped);
+        if self.source.checkpoints.as_ref().is_some_and(|store| store.read_mark().is_ok_and(|mark| mark.is_some())) {
+            return Failure::NeedsSave;
         }
         Failure::Other(format!(
             "node {} has dropped shard {shard} up to entry {dropped}, and has no checkpoint that covers these entries; run \
              `plimsoll checkpoint`, or back up another node",
-            self.node
+            self.source.node
         ))
+    }
+
+    /// Lets the engine save a checkpoint, and returns it. Goes on copying meanwhile, because the engine's marks let the
+    /// log drop the entries after that checkpoint.
+    fn copy_during_save(&mut self, output: &mut BackupOutput) -> Result<Option<Checkpoint>, Failure> {
+        let mut client = Client::connect(self.source.cluster.clone()).map_err(|error| error.to_string())?;
+        let node = self.source.node;
+        let save = crate::os::thread::spawn("backup-save", move || client.save_checkpoint(node, Duration::MAX));
+        let save = save.map_err(|error| error.to_string())?;
+        while !save.is_finished() {
+            self.copy_news(output)?;
+            std::thread::park_timeout(SAVE_PAUSE);
+        }
+        let saved = save.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        saved.map_err(|error| format!("the backup needs a checkpoint: {error}"))?;
+        let checkpoint = open_checkpoint(self.source)?.ok_or(Failure::Dropped)?;
+        self.copy_news(output)?;
+        for (shard, copied) in (0..self.source.first_reserved.0).map(ShardId).zip(&self.copied) {
+            let dropped = copied.base.state.last_used.min(copied.base.before.index);
+            if checkpoint.covered(shard) < dropped
+                && charters::needs_checkpoint(&output.charters[shard.0 as usize], dropped)
+            {
+                return Err(Failure::Dropped);
+            }
+        }
+        Ok(Some(checkpoint))
+    }
+
+    /// Adds the entries that have committed meanwhile to all shards.
+    fn copy_news(&mut self, output: &mut BackupOutput) -> Result<(), Failure> {
+        for shard in (0..self.copied.len() as u32).map(ShardId) {
+            let (_, end) =
+                self.client.read_index(shard, self.source.cluster.deadline).map_err(|error| error.to_string())?;
+            self.copy_entries(output, shard, end)?;
+        }
+        Ok(())
     }
 
     fn copy_entries(&mut self, output: &mut BackupOutput, shard: ShardId, end: Index) -> Result<(), Failure> {
@@ -270,12 +308,12 @@ impl Copy<'_> {
             let records = self.read(shard, self.copied[at].last.index.next(), READ_BYTES)?;
             let CopiedShard { last, landmarks, .. } = &mut self.copied[at];
             let note_landmark = |entry: &RecordRef<'_>| {
-                if self.has_streams && StreamCut::is_landmark(&entry.header, landmarks.last()) {
+                if self.source.streams && StreamCut::is_landmark(&entry.header, landmarks.last()) {
                     landmarks.push(entry.header);
                 }
             };
             let len_bytes = visit_entries(&records, shard, last, end.0, note_landmark)
-                .map_err(|what| format!("node {} sends damaged entries: {what}", self.node))?;
+                .map_err(|what| format!("node {} sends damaged entries: {what}", self.source.node))?;
             output.append(shard, &records[..len_bytes], last.index)?;
             self.pace(len_bytes);
         }
@@ -294,10 +332,7 @@ impl Copy<'_> {
             if cut.is_needless() || rounds.next().is_none() {
                 return Ok(cut.finish().map(drop).map_err(|error| format!("{error}; back up again"))?);
             }
-            for shard in (0..bases.len() as u32).map(ShardId) {
-                let (_, end) = self.client.read_index(shard, self.deadline).map_err(|error| error.to_string())?;
-                self.copy_entries(output, shard, end)?;
-            }
+            self.copy_news(output)?;
         }
     }
 
@@ -324,12 +359,12 @@ impl Copy<'_> {
     fn header_at(&mut self, shard: ShardId, index: Index) -> Result<RecordHeader, Failure> {
         let records = self.read(shard, index, 1)?;
         let first = record::decode(&records).ok().map(|(entry, _)| entry.header).filter(|it| it.index == index.0);
-        Ok(first.ok_or_else(|| format!("node {} sends a damaged entry {index} of shard {shard}", self.node))?)
+        Ok(first.ok_or_else(|| format!("node {} sends a damaged entry {index} of shard {shard}", self.source.node))?)
     }
 
     /// Reads entries from `from` on, of which there are some.
     fn read(&mut self, shard: ShardId, from: Index, bytes_max: u32) -> Result<Vec<u8>, Failure> {
-        match self.client.read(self.node, shard, from, bytes_max, Some(self.deadline)) {
+        match self.client.read(self.source.node, shard, from, bytes_max, Some(self.source.cluster.deadline)) {
             Ok(Some(records)) if !records.bytes.is_empty() => Ok(records.bytes),
             Err(ClientError::Compacted { .. }) => Err(Failure::Dropped),
             Ok(Some(records)) if records.next > from => Err(Failure::Dropped),
@@ -337,13 +372,13 @@ impl Copy<'_> {
             Ok(_) => Err(Failure::Other(format!(
                 "node {} lacks committed entries of shard {shard} from {from} on; wait until it has caught up, or back up \
                  another node",
-                self.node
+                self.source.node
             ))),
         }
     }
 
     fn pace(&mut self, len_bytes: usize) {
-        if self.attempt > 0 {
+        if self.attempts.outrun > 0 || self.attempts.requests_save {
             return;
         }
         self.bytes += len_bytes as u64;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::write::{Failure, write_once};
+use super::write::{Attempts, Failure, write_once};
 use super::{BackupOutput, BackupSource};
 use crate::checkpoint::CheckpointStore;
 use crate::client::{Client, ClientOptions, Submit};
@@ -53,9 +53,10 @@ fn further_attempt_keeps_all_entries_after_the_checkpoint() {
     let source = BackupSource { cluster: options, node: NODE, streams: false, checkpoints, first_reserved: ShardId(1) };
     let output = BackupOutput::create(&cluster.directory().join("backup")).unwrap();
     // Without a checkpoint, the third attempt keeps a quarter of the entries.
-    match write_once(&source, 2, false, &mut vec![Index::ZERO], output) {
+    let mut attempts = Attempts { outrun: 2, bases: vec![Index::ZERO], requests_save: false };
+    match write_once(&source, &mut attempts, false, output) {
         Ok(backup) => assert_eq!(backup.shard[0].first, covered.next().0),
         Err(Failure::Other(what)) => panic!("{what}"),
-        Err(Failure::Dropped) => panic!("the idle log has dropped entries"),
+        Err(Failure::Dropped | Failure::NeedsSave) => panic!("the idle log has dropped entries"),
     }
 }

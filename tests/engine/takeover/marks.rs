@@ -190,6 +190,47 @@ fn backup_requests_the_checkpoint_that_it_needs() {
 }
 
 #[test]
+fn backup_outlasts_the_laps_of_its_checkpoint() {
+    let (cluster, members) = wrapped("marks-backup-laps");
+    let directory = cluster.directory().join("backup");
+    members[0].observed().blocks = Some("write");
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| run(&cluster, &format!("backup {}", directory.display())));
+        wait_for("a requested checkpoint", || members[0].observed().is_blocked);
+        let saves = members[0].observed().saves;
+        let first = || Client::connect(cluster.client_options()).unwrap().base(NODE, ShardId(0)).unwrap().next;
+        let pinned = Client::connect(cluster.client_options()).unwrap().read_index(ShardId(0), PATIENCE).unwrap().1;
+        let copied = || std::fs::metadata(directory.join("shard-00000")).unwrap().len();
+        while first() <= pinned.next() {
+            let before = copied();
+            commit(&members, 0, 30, LONG_BYTES);
+            assert_equal_tables(&members, records(&members));
+            wait_for("the backup", || copied() > before);
+        }
+        members[0].observed().blocks = None;
+        let (is_done, output) = backup.join().unwrap();
+        assert!(is_done, "{output}");
+        assert_eq!(members[0].observed().saves, saves + 1);
+    });
+    let image = plimsoll::backup::BackupImage::open(&directory, None).unwrap();
+    assert!(image.losses.is_empty() && image.stamp >= members[0].observed().applied.last().copied());
+}
+
+#[test]
+fn damaged_checkpoint_beside_a_mark_is_reported_until_it_is_replaced() {
+    let (cluster, members) = wrapped("marks-damage");
+    let store = CheckpointStore::new(cluster.config(NODE).checkpoints());
+    let damaged = store.newest().unwrap().unwrap().path().to_owned();
+    std::fs::write(damaged.join("digest"), "0 0").unwrap();
+    wait_for("the report", || cluster.log(NODE).contains("does not match its checksum"));
+    wrap(&members);
+    let is_replaced = || store.newest().unwrap().is_some_and(|newest| newest.verify().is_ok());
+    assert!(has_problem(&cluster, "checkpoint_damaged") || is_replaced());
+    wait_for("the checkpoints", || run(&cluster, "checkpoint").0);
+    wait_for("a sound cluster", || is_replaced() && overview(&cluster).is_well());
+}
+
+#[test]
 fn lone_node_keeps_whole_checkpoints() {
     let cluster = with_streams("marks-lone", small(1, 1));
     let node = cluster.embed(NODE).unwrap();
