@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use plimsoll::{Engine, SafeRecord, ShardId, Takeover, TakeoverOptions};
+use plimsoll::{Engine, SafeRecord, ShardId, TableDigest, Takeover, TakeoverOptions};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -32,6 +32,15 @@ impl Engine for Starts {
         };
         Ok(())
     }
+
+    fn digest_tables(&mut self) -> io::Result<Option<TableDigest>> {
+        Ok(Some(TableDigest::new(1, self.0)))
+    }
+}
+
+#[test]
+fn counter_keeps_the_rules() -> Result<(), plimsoll::CheckFailure> {
+    plimsoll::check_engine(|_| Ok(Starts(0)), |_, _| Ok(b"start".to_vec()), &plimsoll::CheckOptions::default())
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

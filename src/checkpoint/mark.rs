@@ -138,3 +138,28 @@ impl CheckpointStore {
         self.sync().map(|()| true)
     }
 }
+
+/// The fuzz target for a mark. Returns whether the input is a valid mark, which must encode to the same value.
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub fn try_mark(input: &[u8]) -> bool {
+    let Some(mark) = TablesMark::decode(input) else { return false };
+    let again = TablesMark::decode(&mark.encode()).expect("a mark that was read can be written");
+    assert!(again.manifest == mark.manifest && again.replica == mark.replica);
+    drop(mark.replay(usize::MAX));
+    true
+}
+
+/// Gives the manifest in a fuzzed mark valid checksums: its own, and that of the state after it.
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub fn repair_mark(mark: &mut [u8]) {
+    let Some(mark) = mark.get_mut(TITLE.len()..) else { return };
+    let Some(end) = mark.windows(END.len()).position(|it| it == END) else { return };
+    let Some((text, replica)) = mark.split_at_mut_checked(end + END_BYTES) else { return };
+    let line = format!("{} {REPLICA}", entry_of(replica).expect("bytes can be read").checksum);
+    let Some(start) = end.checked_sub(line.len()) else { return };
+    text[start..end].copy_from_slice(line.as_bytes());
+    let crc = format!("{:08x}\n", crate::types::crc32c(&text[..=end]));
+    text[end + END.len()..].copy_from_slice(crc.as_bytes());
+}

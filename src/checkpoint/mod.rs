@@ -73,6 +73,9 @@ pub use self::manifest::{CheckpointAuthor, CheckpointFile, Manifest};
 #[cfg(feature = "node")]
 pub(crate) use self::mark::MarkVersion;
 pub(crate) use self::mark::TablesMark;
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub use self::mark::{repair_mark, try_mark};
 use self::path_error::cause_of;
 pub(crate) use self::path_error::{AtPath, is_path_error};
 #[cfg(feature = "node")]

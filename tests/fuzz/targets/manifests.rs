@@ -1,10 +1,10 @@
-//! Text files: the manifests of checkpoints and backups, and a node's configuration.
+//! Text files: the manifests of checkpoints and backups, a mark, and a node's configuration.
 
 use std::fs;
 
 use plimsoll::Config;
 use plimsoll::backup::{self, Backup};
-use plimsoll::checkpoint::{CheckpointFile, Manifest};
+use plimsoll::checkpoint::{CheckpointFile, Manifest, repair_mark, try_mark};
 use plimsoll::sim::fuzz::TargetParts;
 use plimsoll::types::{crc32c, crc32c_append};
 
@@ -12,6 +12,12 @@ use super::records::{first_entry, repair_records};
 
 pub(super) const CHECKPOINT: TargetParts =
     TargetParts { samples: checkpoint_samples, repair: repair_checkpoint, attempt: try_checkpoint };
+
+pub(super) const MARK: TargetParts = TargetParts {
+    samples: || vec![include_bytes!("../../formats/mark-1/mark").into()],
+    repair: repair_mark,
+    attempt: try_mark,
+};
 
 pub(super) const BACKUP: TargetParts =
     TargetParts { samples: backup_samples, repair: repair_backup, attempt: try_backup };

@@ -30,6 +30,8 @@ pub(crate) const ALL: &[(&str, TargetParts)] = &[
     #[cfg(feature = "node")]
     ("checkpoint-manifest", manifests::CHECKPOINT),
     #[cfg(feature = "node")]
+    ("mark", manifests::MARK),
+    #[cfg(feature = "node")]
     ("backup", manifests::BACKUP),
     #[cfg(feature = "node")]
     ("superblock", device::SUPERBLOCK),
