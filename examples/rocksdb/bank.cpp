@@ -112,23 +112,28 @@ int64_t balance_in(const char *row) {
 }
 
 /// Returns the rows, the receipts, the money that is missing or surplus, and a digest of all keys and values.
-std::string describe_rows(rocksdb::DB &db) {
+/// The digest `own` leaves out the rows from a tilde on, which are not the bank's. Only `reads_all` reads them.
+std::string describe_rows(rocksdb::DB &db, bool reads_all) {
     uint64_t rows = 0;
     uint64_t receipts = 0;
     int64_t surplus = 0;
     uint64_t digest = 0;
+    uint64_t own_digest = 0;
     const std::unique_ptr<rocksdb::Iterator> row(db.NewIterator(rocksdb::ReadOptions()));
     for (row->SeekToFirst(); row->Valid(); row->Next()) {
+        const bool is_own = !row->key().starts_with("~");
+        if (!is_own && !reads_all) break;
         rows++;
         if (row->key().starts_with(RECEIPT)) receipts++;
         if (row->key().starts_with(ACCOUNT)) surplus += balance_in(row->value().data()) - OPENING_BALANCE;
         for (const rocksdb::Slice &part : {row->key(), row->value()}) {
             digest = (digest ^ std::hash<std::string_view>()(part.ToStringView())) * 0x100000001b3;
         }
+        if (is_own) own_digest = digest;
     }
     check(row->status());
     return " rows=" + std::to_string(rows) + " receipts=" + std::to_string(receipts) + " surplus=" + std::to_string(surplus) +
-           " digest=" + std::to_string(digest);
+           " digest=" + std::to_string(digest) + " own=" + std::to_string(own_digest);
 }
 
 /// Prints the numbers of answers, and of answers that the receipts in the database contradict.
@@ -221,7 +226,7 @@ class Bank {
             db_.begin(std::chrono::microseconds(0));
             std::this_thread::sleep_for(std::chrono::milliseconds(10));
         }
-        std::cout << "audit" << db_.read(describe_rows);
+        std::cout << "audit" << db_.read([](rocksdb::DB &db) { return describe_rows(db, /*reads_all=*/true); });
         db_.read([&](rocksdb::DB &db) { print_answers(db, settings_.answers); });
         std::cout << '\n' << std::flush;
     }
@@ -325,7 +330,8 @@ ReplicatedDb::Watcher digest_logger() {
     if (text == nullptr) return {};
     return [every = number("BANK_DIGEST_EVERY", text, 1, UINT64_MAX)](plimsoll_stamp stamp, rocksdb::DB &db) {
         if (stamp.timestamp % every != 0) return;
-        std::clog << "bank: at " + std::to_string(stamp.epoch) + "/" + std::to_string(stamp.timestamp) + ":" + describe_rows(db) + "\n";
+        std::clog << "bank: at " + std::to_string(stamp.epoch) + "/" + std::to_string(stamp.timestamp) + ":" +
+                         describe_rows(db, /*reads_all=*/false) + "\n";
     };
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::files::file_error;
-use super::series::{BackupSeries, StepFile, StepSummary};
+use super::series::{BackupSeries, SharedFiles, StepFile, StepSummary};
 use super::{
     Backup, BackupReader, CHECKPOINT, charters, check_entries, decode_base, shard_path, verify, visit_entries,
 };
@@ -21,6 +21,9 @@ use crate::watermark::{REGISTRY_SHARD, StreamBase};
 pub(super) struct BackupContent {
     /// The full backup.
     pub(super) directory: PathBuf,
+    /// The line that the full backup belongs to.
+    pub(super) series: Option<BackupSeries>,
+    pub(super) shared: SharedFiles,
     pub(super) backup: Backup,
     founding: Option<String>,
     pub(super) digest: u64,
@@ -42,6 +45,9 @@ pub(super) struct ShardPieces {
     pub(super) state: Vec<u8>,
     pub(super) pieces: VecDeque<PiecePlace>,
     pub(super) last: EntryId,
+    /// The last index that a step has stated.
+    stated_last: u64,
+    has_records: bool,
     /// The last base in a step: the cluster had dropped the entries up to it.
     later_base: Option<(EntryId, Vec<u8>)>,
 }
@@ -68,7 +74,15 @@ impl BackupContent {
         let mut shards = Vec::new();
         for shard in (0..backup.shard.len() as u32).map(ShardId) {
             let (_, before, state) = BackupReader::open(directory, &backup, shard)?;
-            shards.push(ShardPieces { before, state, pieces: VecDeque::new(), last: before, later_base: None });
+            shards.push(ShardPieces {
+                before,
+                state,
+                pieces: VecDeque::new(),
+                last: before,
+                stated_last: 0,
+                has_records: false,
+                later_base: None,
+            });
         }
         let streams = shards.iter().zip(&charters).filter(|_| backup.streams);
         let bases = Vec::from_iter(streams.map(|(shard, charter)| copied_base(shard.before, &shard.state, charter)));
@@ -81,6 +95,8 @@ impl BackupContent {
         let origin = saved.unwrap_or_else(CutOrigin::empty);
         Ok(BackupContent {
             directory: directory.to_owned(),
+            series: None,
+            shared: SharedFiles::beside(directory),
             founding: Backup::founding(directory),
             digest: 0,
             has_checkpoint,
@@ -94,12 +110,19 @@ impl BackupContent {
         })
     }
 
+    /// Like [`BackupContent::open`], for a full backup of a series.
+    pub(super) fn open_full(series: &BackupSeries, full: u64, through: Option<Stamp>) -> Result<BackupContent, String> {
+        let content = BackupContent::open(&series.full_path(full), through)?;
+        Ok(BackupContent { series: Some(series.clone()), shared: series.shared.clone(), ..content })
+    }
+
     /// Checks every byte of the full backup, and adds its entries.
     pub(super) fn scanned(mut self) -> Result<BackupContent, String> {
         let directory = self.directory.clone();
         let backup = self.backup.clone();
+        let shared = self.shared.clone();
         self.digest =
-            verify::check_content(&directory, &backup, &mut |offset, piece| self.add_piece(0, offset, piece))?;
+            verify::check_content(&directory, &backup, &shared, &mut |offset, piece| self.add_piece(0, offset, piece))?;
         Ok(self)
     }
 
@@ -112,10 +135,11 @@ impl BackupContent {
         }
         self.step.iter().try_for_each(|previous| summary.check_follows(previous))?;
         step.each_piece(|offset, piece| self.add_piece(summary.number, offset, piece))?;
-        for ((shard, charter), (last, stated)) in
-            self.shards.iter().zip(&mut self.charters).zip(summary.last.iter().zip(&summary.charters))
-        {
-            match shard.last.index.0.cmp(last) {
+        for (at, last) in summary.ends() {
+            self.shards.get_mut(at).ok_or_else(|| foreign.clone())?.stated_last = last;
+        }
+        for ((shard, charter), stated) in self.shards.iter().zip(&mut self.charters).zip(&summary.charters) {
+            match shard.last.index.0.cmp(&shard.stated_last) {
                 std::cmp::Ordering::Less => return Err(foreign),
                 std::cmp::Ordering::Equal if stated.is_declared() => *charter = *stated,
                 _ => {}
@@ -141,6 +165,7 @@ impl BackupContent {
             shard.pieces.push_back(PiecePlace { step, offset, len_bytes: new.len() as u32, before: shard.last });
             visit_entries(new, ShardId(first.shard), &mut shard.last, u64::MAX, |entry| {
                 self.cut.apply(entry);
+                shard.has_records |= entry.header.begins_record();
                 if entry.header.lost_through().is_some() {
                     // Empty tables may not reach the checkpoint.
                     self.first = self.first.and(self.cut.stamps()).map(|stamps| *stamps.start());
@@ -177,8 +202,8 @@ impl BackupContent {
 
     /// Reads and checks the entries of a piece, up to `last`.
     pub(super) fn read(&self, shard: ShardId, place: PiecePlace, last: Index) -> Result<Vec<u8>, String> {
-        let path = match (place.step, self.directory.parent()) {
-            (step @ 1.., Some(series)) => BackupSeries(series.to_owned()).step_path(step),
+        let path = match (place.step, &self.series) {
+            (step @ 1.., Some(series)) => series.step_path(step),
             _ => shard_path(&self.directory, shard),
         };
         let mut piece = vec![0; place.len_bytes as usize];
@@ -194,10 +219,20 @@ impl BackupContent {
         Some(self.first?..=*self.cut.stamps()?.end())
     }
 
+    /// Returns whether the content has all that any shard had committed before the first transaction after its stamp.
+    pub(super) fn has_passed_stamp(&self) -> bool {
+        self.cut.has_next_transaction() && self.step.as_ref().is_some_and(StepSummary::is_complete)
+    }
+
+    /// Returns whether a shard outside the engine has records.
+    pub(super) fn has_other_records(&self) -> bool {
+        (0..).map(ShardId).zip(&self.shards).any(|(shard, held)| held.has_records && !self.cut.is_stream(shard))
+    }
+
     /// Returns a time at which all entries so far were committed.
     pub(super) fn time(&self) -> Option<SystemTime> {
-        let has_all = |step: &&StepSummary| self.shards.iter().map(|shard| &shard.last.index.0).eq(&step.last);
-        let of_step = self.step.as_ref().filter(has_all).map(StepSummary::time);
+        let has_all = self.shards.iter().all(|shard| shard.last.index.0 == shard.stated_last);
+        let of_step = self.step.as_ref().filter(|_| has_all).map(StepSummary::time);
         of_step.or_else(|| humantime::parse_rfc3339(&Backup::made_at(&self.directory)?).ok())
     }
 }

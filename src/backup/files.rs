@@ -1,12 +1,14 @@
 //! The files and directories of backups. Only their owner may read them.
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
-use std::io;
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use serde::Serialize;
 
+use crate::checkpoint::{Checkpoint, CheckpointFile};
+use crate::os::background::write_behind;
 use crate::os::flock::LockedFile;
 
 pub(super) const DIRECTORY_MODE: u32 = 0o700;
@@ -33,6 +35,36 @@ pub(super) fn lock_directory(directory: &Path, must_be_empty: bool) -> Result<Lo
 
 pub(super) fn open_private(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(FILE_MODE).open(path)
+}
+
+/// A reader that writes all that it reads to a file.
+struct CopyingReader {
+    from: File,
+    to: File,
+}
+
+impl Read for CopyingReader {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let len_bytes = self.from.read(bytes)?;
+        self.to.write_all(&bytes[..len_bytes])?;
+        write_behind(&self.to);
+        Ok(len_bytes)
+    }
+}
+
+/// Copies a file of a checkpoint durably to a new file. Fails if the file does not match its checksum.
+pub(super) fn copy_checked(checkpoint: &Checkpoint, file: &CheckpointFile, to: &Path) -> Result<(), String> {
+    let from = checkpoint.path().join(&file.name);
+    let copy = || {
+        let mut reader = CopyingReader { from: File::open(&from)?, to: open_private(to)? };
+        let is_sound = file.matches(&mut reader, &mut |_| true)?;
+        reader.to.sync_all().map(|()| is_sound)
+    };
+    match copy() {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(checkpoint.damage(&format!("{} does not match its checksum", file.name)).to_string()),
+        Err(error) => Err(format!("cannot copy {} to {}: {error}", from.display(), to.display())),
+    }
 }
 
 pub(super) fn to_toml(value: &impl Serialize) -> Result<String, String> {

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::content::BackupContent;
-use super::verify::ContentDigest;
+use super::verify::{ContentDigest, read_manifest};
 use super::{Backup, BackupError, CHECKPOINT, StoppedNode, charters};
+use crate::checkpoint::Manifest;
 use crate::kafka::{AlignedCatalog, CatalogAlignment};
-use crate::types::{Charter, EntryId, Index, ShardId, Stamp};
+use crate::types::{Charter, EntryId, Index, KeepRule, ShardId, Stamp};
 use crate::watermark::cut::ShardCut;
 
 /// One moment of a backup, of which every byte was checked.
@@ -106,6 +107,17 @@ impl BackupImage {
         Ok(image)
     }
 
+    pub(super) fn add_loss(&mut self, what: String) {
+        self.falls_short = true;
+        self.omissions.push(what.clone());
+        self.losses.push(what);
+    }
+
+    /// Adds the cause to the error of a restore, if the window of a series has deleted the image's files.
+    pub(crate) fn explain(&self, error: BackupError) -> BackupError {
+        super::search::explain_deletion(error, self.content.series.as_ref().map(|_| self.content.directory.as_path()))
+    }
+
     /// Checks that a restore needs no consent.
     ///
     /// # Errors
@@ -191,6 +203,22 @@ impl BackupImage {
 
     pub(crate) fn checkpoint(&self) -> Option<PathBuf> {
         self.backup.checkpoint.then(|| self.content.directory.join(CHECKPOINT))
+    }
+
+    /// Returns the manifest of the checkpoint in `directory`, and the path of each of its files.
+    pub(crate) fn checkpoint_files(&self, directory: &Path) -> Result<(Manifest, Vec<PathBuf>), String> {
+        let manifest = read_manifest(directory)?;
+        let own = Vec::from_iter(manifest.files.iter().map(|file| directory.join(&file.name)));
+        let paths =
+            if own.iter().all(|it| it.exists()) { own } else { self.content.shared.locate(directory, &manifest)? };
+        Ok((manifest, paths))
+    }
+
+    /// Returns whether the restored log may drop a shard's entries only once the engine has saved a checkpoint.
+    pub(crate) fn awaits_checkpoint(&self, shard: ShardId) -> bool {
+        let charter = self.content.charters.get(shard.0 as usize);
+        self.content.cut.is_stream(shard)
+            && charter.is_some_and(|it| !it.is_declared() || it.rule() != KeepRule::Oldest)
     }
 
     /// Returns the charter of each shard. None names an index that the restored cluster gives to another entry.

@@ -24,6 +24,7 @@ mod moment;
 mod moments;
 mod output;
 mod read;
+mod search;
 pub(crate) mod series;
 mod stopped;
 #[cfg(test)]
@@ -44,9 +45,10 @@ pub(crate) use self::content::copied_base;
 pub(crate) use self::database::complete_checkpoint;
 pub use self::image::{BackupImage, VerifiedBackup, verify};
 pub use self::moment::Moment;
-pub use self::moments::{BackupMoments, MomentRange, is_series, moments};
+pub use self::moments::{BackupMoments, MomentRange, moments};
 pub(crate) use self::output::BackupOutput;
 pub use self::read::{read_records, read_transactions};
+pub use self::series::is_series;
 use self::stopped::STOPPED;
 pub use self::stopped::{StoppedNode, StoppedShard};
 pub(crate) use self::write::write_for_series;
@@ -64,7 +66,7 @@ const FORMAT_WITH_LOSSES: u32 = 2;
 /// Format of a backup with a writer.
 const FORMAT_WITH_WRITERS: u32 = 3;
 
-/// Format of every backup of a cluster with bundles. The steps of a series have this format, too.
+/// Format of every backup of a cluster with bundles. The steps of release 0.1.3 have this format, too.
 const FORMAT_WITH_BUNDLES: u32 = 4;
 
 /// Directory of the engine's checkpoint.

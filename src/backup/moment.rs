@@ -9,10 +9,11 @@ use crate::types::Stamp;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moment {
-    /// Engines get exactly the safe transactions up to this stamp. Other shards get the entries that the backup had
-    /// when it first had all these transactions.
+    /// Engines get exactly the safe transactions up to this stamp. Other shards get at least the entries that had
+    /// committed before the next transaction.
     Stamp(Stamp),
-    /// All shards get the entries that the backup had seen at this time.
+    /// All shards get the entries that had committed at this time. The last two seconds may be missing, or more if the
+    /// backup has a longer period.
     Time(SystemTime),
 }
 

@@ -1,12 +1,14 @@
 //! The directory of a backup that is being written. Only its owner may read it.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::fs::{self, DirBuilder};
+use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::files::{DIRECTORY_MODE, file_error, lock_directory, open_private, sync, to_toml};
+use super::files::{DIRECTORY_MODE, copy_checked, file_error, lock_directory, open_private, sync, to_toml};
+use super::series::{LockedSeries, SharedFiles};
 use super::stopped::STOPPED;
 use super::{
     Backup, CHECKPOINT, FORMAT, FORMAT_WITH_BUNDLES, FORMAT_WITH_LOSSES, FORMAT_WITH_WRITERS, FOUNDING, MADE_AT,
@@ -35,7 +37,10 @@ pub(crate) struct BackupOutput {
     /// The oldest format that holds the entries and bases so far.
     format: u32,
     is_finished: bool,
-    _lock: LockedFile,
+    /// A full backup of a series lies in a work directory, and needs no lock.
+    _lock: Option<LockedFile>,
+    /// The series that stores the checkpoint's files.
+    sharing: Option<Arc<LockedSeries>>,
     /// Set this before the first entry, if shards are reserved for Kafka.
     pub(crate) alignment: CatalogAlignment,
     /// Set this if the cluster has `engine.bundles`.
@@ -56,21 +61,30 @@ struct ShardFile {
 impl BackupOutput {
     /// Starts a backup in `directory`, which must be empty or missing.
     pub(crate) fn create(directory: &Path) -> Result<BackupOutput, String> {
-        let lock = lock_directory(directory, true)?;
-        let directory = directory.to_owned();
-        let alignment = CatalogAlignment::default();
-        Ok(BackupOutput {
-            directory,
+        Ok(BackupOutput::new(directory, Some(lock_directory(directory, true)?), None))
+    }
+
+    /// Starts a full backup of a series. Fails if another run has deleted the work directory around `directory`.
+    pub(super) fn create_full(directory: &Path, sharing: Option<&Arc<LockedSeries>>) -> Result<BackupOutput, String> {
+        let _ = fs::remove_dir_all(directory);
+        DirBuilder::new().mode(DIRECTORY_MODE).create(directory).map_err(|error| file_error(directory, &error))?;
+        Ok(BackupOutput::new(directory, None, sharing.cloned()))
+    }
+
+    fn new(directory: &Path, lock: Option<LockedFile>, sharing: Option<Arc<LockedSeries>>) -> BackupOutput {
+        BackupOutput {
+            directory: directory.to_owned(),
+            sharing,
             shards: Vec::new(),
             pending_bytes: 0,
             format: FORMAT,
             is_finished: false,
             _lock: lock,
-            alignment,
+            alignment: CatalogAlignment::default(),
             has_bundles: false,
             charters: Vec::new(),
             founding: None,
-        })
+        }
     }
 
     /// Starts the file of the next shard, whose entries follow `before`. `base` is empty if its log is whole.
@@ -136,12 +150,14 @@ impl BackupOutput {
             backup.shard.push(*content);
         }
         if let Some(checkpoint) = checkpoint {
-            copy_checkpoint(checkpoint, &self.directory.join(CHECKPOINT))?;
+            self.copy_checkpoint(checkpoint)?;
         }
         if let Some(stopped) = stopped {
             write_text(&self.directory.join(STOPPED), &to_toml(stopped)?)?;
         }
-        verify::check_content(&self.directory, &backup, &mut |_, _| Ok(()))
+        let shared =
+            self.sharing.as_ref().map_or_else(|| SharedFiles::beside(&self.directory), |it| it.series().shared);
+        verify::check_content(&self.directory, &backup, &shared, &mut |_, _| Ok(()))
             .map_err(|what| format!("the backup would not restore: {what}"))?;
         let unfinished = self.directory.join(UNFINISHED_MANIFEST);
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH));
@@ -160,6 +176,17 @@ impl BackupOutput {
         let _ = sync(&self.directory.join(".."));
         self.is_finished = true;
         Ok(backup)
+    }
+
+    fn copy_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), String> {
+        let to = self.directory.join(CHECKPOINT);
+        DirBuilder::new().mode(DIRECTORY_MODE).create(&to).map_err(|error| file_error(&to, &error))?;
+        self.sharing.iter().try_for_each(|series| series.share(checkpoint))?;
+        for file in checkpoint.manifest().files.iter().filter(|it| self.sharing.is_none() || !SharedFiles::takes(it)) {
+            copy_checked(checkpoint, file, &to.join(&file.name))?;
+        }
+        write_text(&to.join(checkpoint::MANIFEST), &checkpoint.manifest().encode())?;
+        sync(&to)
     }
 }
 
@@ -193,22 +220,4 @@ fn write_text(path: &Path, text: &str) -> Result<(), String> {
     let written = open_private(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| file_error(path, &error))?;
     sync(path)
-}
-
-fn copy_checkpoint(checkpoint: &Checkpoint, to: &Path) -> Result<(), String> {
-    DirBuilder::new().mode(DIRECTORY_MODE).create(to).map_err(|error| file_error(to, &error))?;
-    let files = checkpoint.manifest().files.iter().map(|file| file.name.as_str());
-    for name in files.chain([checkpoint::MANIFEST]) {
-        let (from, to) = (checkpoint.path().join(name), to.join(name));
-        let copied = File::open(&from).and_then(|file| {
-            let mut copy = open_private(&to)?;
-            while io::copy(&mut (&file).take(PIECE_BYTES as u64), &mut copy)? > 0 {
-                write_behind(&copy);
-            }
-            Ok(())
-        });
-        copied.map_err(|error| format!("cannot copy {} to {}: {error}", from.display(), to.display()))?;
-        sync(&to)?;
-    }
-    sync(to)
 }

@@ -105,13 +105,13 @@ impl BackupWalk {
         through: Option<Stamp>,
         is_early: impl Fn(&BackupContent) -> bool,
     ) -> Result<BackupWalk, String> {
-        let Some(series) = BackupSeries::find(directory) else {
+        let Some(series) = BackupSeries::find(directory)? else {
             return Ok(BackupWalk { content: BackupContent::open(directory, through)?.scanned()?, steps: None });
         };
-        let fulls = series.outline()?.unmixed()?.fulls;
+        let fulls = series.outline(false)?.unmixed()?.fulls;
         let mut damage = None;
         for &full in fulls.iter().rev() {
-            let opened = BackupContent::open(&series.full_path(full), through).and_then(|content| {
+            let opened = BackupContent::open_full(&series, full, through).and_then(|content| {
                 (is_early(&content) || fulls.first() == Some(&full)).then(|| content.scanned()).transpose()
             });
             match opened {

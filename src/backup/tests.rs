@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use super::series::{BackupSeries, LockedSeries, StepFile, StepSummary, StepWriter};
+use super::series::{LockedSeries, StepFile, StepSummary, StepWriter};
 use super::*;
 use crate::checkpoint::CheckpointStore;
 use crate::log::record::{RecordHeader, RecordRef};
@@ -214,44 +214,43 @@ fn read_passes_a_loss_before_its_first_record() {
 }
 
 /// Returns a series, and the numbers of its two full backups.
-fn unpack_series(into: &Path) -> (BackupSeries, [u64; 2]) {
+fn unpack_series(into: &Path) -> (LockedSeries, [u64; 2]) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/series-format-4.tar.gz");
     assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(into).status().unwrap().success());
-    let series = LockedSeries::open(&into.join("series")).unwrap().series;
-    let fulls = series.fulls().unwrap().try_into().unwrap();
-    (series, fulls)
+    let target = LockedSeries::open(&into.join("series")).unwrap();
+    target.take_over().unwrap();
+    let fulls = target.series().fulls().unwrap().try_into().unwrap();
+    (target, fulls)
 }
 
 #[test]
 fn window_goes_by_the_time_that_followers_have_run() {
     let scratch = temp_dir();
-    let (series, fulls) = unpack_series(scratch.path());
+    let (target, fulls) = unpack_series(scratch.path());
+    let series = target.series();
     for number in series.first_step().unwrap()..=series.last_step().unwrap() {
         let step = StepFile::open(&series, number).unwrap();
-        let mut writer = StepWriter::create(&series).unwrap();
+        let mut writer = StepWriter::create(&target).unwrap();
         step.each_piece(|_, piece| writer.append(piece)).unwrap();
-        let mut summary = StepSummary { time_ms: 0, previous_ms: 0, followed_ms: number, ..step.summary };
-        writer.finish(&series, &mut summary).unwrap();
+        let mut summary = StepSummary { time_ms: 0, previous_ms: 0, followed_ms: number, ..step.summary.clone() };
+        writer.finish(&target, &mut summary, &step.summary).unwrap();
     }
     let adopted = series.adoption(fulls[1]).unwrap().unwrap().number;
-    for (edge, kept) in [(adopted - 1, &fulls[..]), (adopted, &fulls[1..])] {
-        series.drop_before(edge).unwrap();
-        assert_eq!(series.fulls().unwrap(), kept);
-    }
+    assert_eq!([adopted - 1, adopted].map(|edge| series.oldest_needed(edge)), [Ok(None), Ok(Some(fulls[1]))]);
 }
 
 #[test]
 fn files_that_a_window_deletes_during_a_check_are_no_damage() {
     let scratch = temp_dir();
-    let (series, [old, new]) = unpack_series(scratch.path());
+    let (target, [old, new]) = unpack_series(scratch.path());
     // The check waits at this pipe.
-    let manifest = series.full_path(old).join(MANIFEST);
+    let manifest = target.series().full_path(old).join(MANIFEST);
     fs::remove_file(&manifest).unwrap();
     assert!(Command::new("mkfifo").arg(&manifest).status().unwrap().success());
-    let directory = series.0.clone();
+    let directory = target.series().directory;
     let check = std::thread::spawn(move || moments(&directory, true).unwrap());
     let pipe = File::create(manifest).unwrap();
-    series.delete_before(new).unwrap();
+    target.delete_before(new).unwrap();
     drop(pipe);
     let list = check.join().unwrap();
     assert!(list.damage.is_empty() && list.ranges.len() == 1, "{list:?}");

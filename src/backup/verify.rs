@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
+use super::series::SharedFiles;
 use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, shard_path};
 use crate::checkpoint::{self, Manifest};
 use crate::log::record;
@@ -45,7 +46,12 @@ impl ContentDigest {
 type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
 
 /// Checks the files that a manifest describes. Returns the digest of their content.
-pub(super) fn check_content(directory: &Path, backup: &Backup, visit: PieceVisitor<'_>) -> Result<u64, String> {
+pub(super) fn check_content(
+    directory: &Path,
+    backup: &Backup,
+    shared: &SharedFiles,
+    visit: PieceVisitor<'_>,
+) -> Result<u64, String> {
     let shards = backup.shard.len() as u32;
     let has_more =
         shard_path(directory, ShardId(shards)).exists() || !backup.checkpoint && directory.join(CHECKPOINT).exists();
@@ -57,7 +63,7 @@ pub(super) fn check_content(directory: &Path, backup: &Backup, visit: PieceVisit
         check_shard(directory, backup, shard, &mut digest, visit)?;
     }
     let checkpoint = backup.checkpoint.then(|| directory.join(CHECKPOINT));
-    checkpoint.iter().try_for_each(|path| check_checkpoint(path, backup))?;
+    checkpoint.iter().try_for_each(|path| check_checkpoint(path, backup, shared))?;
     digest.finish(checkpoint.as_deref())
 }
 
@@ -127,12 +133,10 @@ pub(super) fn read_origin(checkpoint: &Path) -> Result<CutOrigin, String> {
     Ok(CutOrigin { covered, replica: ReplayQueue::decode(&state, usize::MAX) })
 }
 
-fn check_checkpoint(directory: &Path, backup: &Backup) -> Result<(), String> {
+fn check_checkpoint(directory: &Path, backup: &Backup, shared: &SharedFiles) -> Result<(), String> {
     let damaged = |what: &str| format!("the checkpoint {} is damaged: {what}", directory.display());
     let manifest = read_manifest(directory)?;
-    if let Some(what) = manifest.find_damage(directory, |_| true, &mut |_| true).map_err(|error| error.to_string())? {
-        return Err(damaged(&what));
-    }
+    shared.locate(directory, &manifest).map_err(|what| damaged(&what))?;
     if format!("{:016x}", manifest.cluster.0) != backup.cluster {
         return Err(damaged("it belongs to another cluster than the entries"));
     }

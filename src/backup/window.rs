@@ -8,9 +8,9 @@ impl BackupSeries {
         super::moments::load(self, full, last, None).map(drop)
     }
 
-    /// Deletes the files that only moments before a [time](super::series::StepSummary::followed_ms) need. The newest
-    /// whole full backup before that time stays.
-    pub(crate) fn drop_before(&self, followed_ms: u64) -> Result<(), String> {
+    /// Returns the newest whole full backup before a [time](super::series::StepSummary::followed_ms), if the series has
+    /// earlier files. Only moments before that time need them.
+    pub(crate) fn oldest_needed(&self, followed_ms: u64) -> Result<Option<u64>, String> {
         let fulls = self.fulls()?;
         let is_enough = |full: u64| {
             let adoption = self.adoption(full).ok().flatten().filter(|step| step.followed_ms <= followed_ms);
@@ -19,7 +19,7 @@ impl BackupSeries {
         let is_old =
             |full: &u64| StepFile::open(self, *full).map_or(true, |step| step.summary.followed_ms <= followed_ms);
         let candidates = Vec::from_iter(fulls.iter().copied().take_while(is_old));
-        let Some(kept) = candidates.into_iter().rfind(|full| is_enough(*full)) else { return Ok(()) };
-        self.delete_before(kept)
+        let first = self.first_step()?;
+        Ok(candidates.into_iter().rfind(|full| is_enough(*full)).filter(|kept| *kept > first.min(fulls[0])))
     }
 }

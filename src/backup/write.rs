@@ -1,8 +1,10 @@
 //! Writes a backup from a running node.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::series::LockedSeries;
 use super::verify::read_origin;
 use super::{Backup, BackupOutput, charters, copied_base, decode_base, last_dropped, visit_entries};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
@@ -74,19 +76,27 @@ impl From<String> for Failure {
 /// If a shard has no leader, the node cannot be reached or lacks committed entries for a deadline, its checkpoint is
 /// damaged, or a file cannot be written. The error says which. The directory is then empty.
 pub fn write(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
-    write_attempts(source, directory, false)
+    write_attempts(source, false, || BackupOutput::create(directory))
 }
 
 /// Like [`write()`], for a backup that steps continue. It has only the cluster's own entries. Streams that no topic
-/// can serve begin after the checkpoint.
-pub(crate) fn write_for_series(source: &BackupSource, directory: &Path) -> Result<Backup, String> {
-    write_attempts(source, directory, true)
+/// can serve begin after the checkpoint. `sharing` is the series that stores the checkpoint's files, if any does.
+pub(crate) fn write_for_series(
+    source: &BackupSource,
+    directory: &Path,
+    sharing: Option<&Arc<LockedSeries>>,
+) -> Result<Backup, String> {
+    write_attempts(source, true, || BackupOutput::create_full(directory, sharing))
 }
 
-fn write_attempts(source: &BackupSource, directory: &Path, is_continued: bool) -> Result<Backup, String> {
+fn write_attempts(
+    source: &BackupSource,
+    is_continued: bool,
+    create: impl Fn() -> Result<BackupOutput, String>,
+) -> Result<Backup, String> {
     let mut attempts = Attempts::default();
     while attempts.outrun < ATTEMPTS {
-        match write_once(source, &mut attempts, is_continued, BackupOutput::create(directory)?) {
+        match write_once(source, &mut attempts, is_continued, create()?) {
             Ok(backup) => return Ok(backup),
             Err(Failure::Other(what)) => return Err(what),
             Err(Failure::NeedsSave) if !attempts.requests_save => attempts.requests_save = true,
@@ -142,8 +152,7 @@ pub(super) fn write_once(
     }
     // A shard may have got its owner meanwhile.
     output.charters = read_charters(client, source)?;
-    // This may outlast many laps of the log, so it follows the entries.
-    checkpoint.iter().try_for_each(Checkpoint::verify).map_err(|error| error.to_string())?;
+    // The checkpoint's files may take many laps of the log, so they follow the entries.
     let backup = Backup::without_shards(source.cluster.cluster, source.streams, checkpoint.is_some());
     Ok(output.finish(backup, checkpoint.as_ref(), None)?)
 }

@@ -381,6 +381,12 @@ impl Checkpoint {
         self.manifest.find_damage(&self.path, |_| true, pace)?.map_or(Ok(()), |what| Err(damaged(&self.path, &what)))
     }
 
+    /// Returns the error for this damage, with the remedy on a running node.
+    #[cfg(feature = "node")]
+    pub(crate) fn damage(&self, what: &str) -> io::Error {
+        damaged(&self.path, what)
+    }
+
     /// Verifies and reads the state of the replica, and none of the engine's files.
     pub(crate) fn read_verified_replica(&self, bytes_max: usize) -> io::Result<ReplayQueue> {
         match self.find_damage(|name| name == REPLICA)? {

@@ -88,6 +88,9 @@ use std::time::Instant;
 
 use rustix::event::epoll;
 
+pub use self::admin::backups::ContinuousBackup;
+#[cfg(feature = "node")]
+pub(crate) use self::admin::backups::name_backup;
 pub use self::admin::changes::GuardedChangeError;
 pub use self::admin::charters::{CharterChange, ShardCharter};
 pub use self::admin::losses::PossibleLoss;

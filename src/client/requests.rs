@@ -21,6 +21,10 @@ const _: () = assert!(!is_watch(FIRST_REQUEST << 8), "the answer to a watch woul
 /// The shortest time that a leader gets for an attempt, unless the timeout is shorter.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
+/// The most requests for states that a lane gets in one turn.
+#[cfg(feature = "node")]
+const STATUSES_AT_ONCE: usize = 128;
+
 /// Committed records, as they are in a node's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Records {
@@ -135,6 +139,38 @@ impl Client {
         }
     }
 
+    /// Returns the states of many shards on one node. Fails if a part of the answers takes longer than `timeout`.
+    #[cfg(feature = "node")]
+    pub(crate) fn statuses(
+        &mut self,
+        node: NodeId,
+        shards: &[ShardId],
+        timeout: Duration,
+    ) -> Result<Vec<ShardStatus>, ClientError> {
+        let mut shards = shards.to_vec();
+        let lanes = self.lanes;
+        shards.sort_by_key(|shard| shard.lane(lanes));
+        let mut all = Vec::new();
+        for part in shards.chunk_by(|a, b| a.lane(lanes) == b.lane(lanes)).flat_map(|it| it.chunks(STATUSES_AT_ONCE)) {
+            let until = after(timeout);
+            let at = self.await_connection(node, part[0], until)?;
+            let ids = Vec::from_iter(
+                part.iter().map(|&shard| self.push_request(at, |request| Request::Status { request, shard })),
+            );
+            let answers = ids.iter().map(|id| match self.await_response(*id, until) {
+                Some(Ok(Response::Status(status))) => Ok(status),
+                Some(answer) => Err(unexpected_response(node, answer?)),
+                None => Err(self.silence_error(at)),
+            });
+            let answers: Result<Vec<_>, _> = answers.collect();
+            for id in &ids {
+                self.requests.remove(id);
+            }
+            all.extend(answers?);
+        }
+        Ok(all)
+    }
+
     /// Returns the latencies of the shard's lane on one node, for each stage of a record's way, since the node started.
     /// Fails if the node cannot be reached or does not answer within `timeout`.
     pub fn latencies(
@@ -151,7 +187,7 @@ impl Client {
     }
 
     /// Returns a node's observations about a shard's health.
-    pub(super) fn health(
+    pub(crate) fn health(
         &mut self,
         node: NodeId,
         shard: ShardId,
@@ -345,6 +381,7 @@ impl Client {
             let request = make(wire_id(id, 0));
             let payload = match request {
                 Request::Submit(submit) | Request::Shrink(submit) => submit.payload.to_vec(),
+                Request::Backups { backup, .. } => backup.to_vec(),
                 _ => Vec::new(),
             };
             connection.push(&request, &payload);

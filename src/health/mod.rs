@@ -91,6 +91,10 @@ pub(crate) fn assess(evidence: &ShardEvidence<'_>) -> Verdict {
     }
     assess_engines(evidence, &mut verdict);
     assess_gateways(evidence, &mut verdict);
+    for report in evidence.reports() {
+        verdict.blame(Problem::BackupSilent, report.silent_backups);
+        verdict.blame(Problem::BackupLags, report.lagging_backups);
+    }
     verdict.blame(Problem::AwaitsCluster, evidence.awaiting_cluster());
     let causes = [
         Problem::EarlierRelease,

@@ -123,6 +123,8 @@ problems! {
     NoJournal Warning "no_journal" "runs without a journal of its votes and charters, because the filesystem of its data directory was full. After damage to its log, it would wait for every other node. Free space there, and restart it"
     LogWorn Warning "log_worn" "has used most of the segment numbers of its log, and stops at the last one. Give it an empty data directory with `plimsoll members replace`, one node after the other"
     CheckpointDamaged Warning "checkpoint_damaged" "has a damaged checkpoint. Check its disk. If the damaged file is one that the engine links, its tables are damaged, too: run `plimsoll resync --node` with the id of this node"
+    BackupSilent Warning "backup_silent" "has a continuous backup that has not reported for 30 s, so new commits may be in no backup. Start it, or let the cluster forget it with `plimsoll backup --retire`"
+    BackupLags Warning "backup_lags" "has a continuous backup that cannot restore the commits of the last 30 s or more. Its log has the cause"
     NoSpare Warning "no_spare" "would not survive one more failure: too few voters are sound"
     NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"
     EngineSaving Warning "engine_saving" "answers no transaction while its leading engine runs `save`. A ready engine takes over after four timeouts; `prepare_save` avoids the pause"

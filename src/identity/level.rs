@@ -1,8 +1,8 @@
 //! The agreement on the [level](ClusterLevel) of a cluster.
 //!
-//! Each node states this release, unless a hold or its last engine keeps it at the last release. The leader of shard 0
-//! raises the level once every member has stated this release in the leader's term. A deposed leader, which may not
-//! know all members, thus raises nothing. The other nodes take the level from any peer.
+//! Each node states this release, unless a hold, its last engine or a backup keeps it at the last release. The leader
+//! of shard 0 raises the level once every member has stated this release in the leader's term. A deposed leader, which
+//! may not know all members, thus raises nothing. The other nodes take the level from any peer.
 //!
 //! A node rises only after it has saved the level, and only if it still concludes that level then. So a node that
 //! cannot save keeps the last level in every respect.

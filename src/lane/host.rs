@@ -34,6 +34,20 @@ pub trait LaneHost {
         false
     }
 
+    /// Returns the continuous backups that the node knew at its start, as they were given to
+    /// [`LaneHost::store_backups`].
+    fn stored_backups(&self) -> &[u8] {
+        &[]
+    }
+
+    /// Stores the continuous backups that the node knows, without waiting for the disk.
+    fn store_backups(&mut self, _rows: &[u8]) {}
+
+    /// Returns whether the last node on this data directory had an earlier release.
+    fn is_upgraded(&self) -> bool {
+        false
+    }
+
     /// Returns the peers that the preferred link is not used for.
     fn fallback(&self) -> LinkFallback;
 

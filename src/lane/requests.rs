@@ -216,6 +216,7 @@ fn number_and_shard(request: &Request<'_>) -> (u64, ShardId) {
         | Request::Chain { request, shard }
         | Request::Charter { request, shard, .. }
         | Request::AcceptLoss { request, shard, .. }
+        | Request::Backups { request, shard, .. }
         | Request::Registry { request, shard }
         | Request::DroppedRecords { request, shard }
         | Request::Confirm { request, shard, .. }
@@ -306,18 +307,16 @@ fn dispatch<P: Platform>(
             let (bytes_max, content) = (bytes_max as usize, ReadContent::Records);
             shard.read(cx, LogRead { client, request, from, bytes_max, wait, content });
         }
-        Request::Base { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Base)),
         Request::Addresses { request, .. } => shard.report_addresses(cx, client, request),
         Request::Latencies { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Latencies)),
         Request::Health { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Health)),
-        Request::Registry { request, .. } => shard.read(cx, LogRead::whole(client, request, ReadContent::Registry)),
         Request::DroppedRecords { .. } => cx.clients.reply_with_body(client, number, &shard.stream.dropped().encode()),
         Request::Status { request, .. } => report_status(shard, cx, client, request),
-        Request::Transfer { request, to, .. } => {
-            let outcome = shard.transfer(cx, to);
-            cx.clients.answer(client, request, outcome);
+        Request::Transfer { to, .. } => answer(shard.transfer(cx, to), cx, client, number),
+        Request::Base { .. } | Request::Registry { .. } | Request::ReadIndex { .. } => {
+            on_readers_request(shard, cx, (client, number), request);
         }
-        Request::ReadIndex { request, .. } => shard.read_index(cx, client, request),
+        Request::Backups { request, change, backup, .. } => cx.change_backups(client, request, change, backup),
         Request::Lease { request, lease, report, .. } => shard.lease(cx, client, request, lease, report),
         Request::Resync { request, step, .. } => engines::request_resync(cx, client, request, step),
         Request::Figures { request, .. } => engines::report_figures(cx, client, request),
@@ -346,12 +345,30 @@ fn dispatch<P: Platform>(
             shard.watchers.watch(shard.public_status(cx), &mut cx.clients, client, request, after);
         }
         Request::Founding { request, .. } => peers.founding.on_request(&mut cx.clients, client, request),
-        Request::SetMembers { request, voters, learners, .. } => {
-            let outcome = shard.set_target(cx, voters, learners);
-            cx.clients.answer(client, request, outcome);
+        Request::SetMembers { voters, learners, .. } => {
+            answer(shard.set_target(cx, voters, learners), cx, client, number)
         }
     }
     Admission::Done
+}
+
+fn answer<P: Platform>(outcome: Outcome, cx: &mut Context<P>, client: ClientRef, request: u64) {
+    cx.clients.answer(client, request, outcome);
+}
+
+/// Answers one of the requests that tell a backup of the last release from other readers.
+fn on_readers_request<P: Platform>(
+    shard: &mut Shard,
+    cx: &mut Context<P>,
+    (client, number): (ClientRef, u64),
+    request: &Request<'_>,
+) {
+    cx.watch_earlier_backups(client, request);
+    match request {
+        Request::Base { .. } => shard.read(cx, LogRead::whole(client, number, ReadContent::Base)),
+        Request::Registry { .. } => shard.read(cx, LogRead::whole(client, number, ReadContent::Registry)),
+        _ => shard.read_index(cx, client, number),
+    }
 }
 
 fn accept_loss<P: Platform>(

@@ -68,7 +68,7 @@ fn text_with_every_metric() -> String {
     });
     let expiries = || vec![(String::new(), std::time::Duration::ZERO)];
     MetricRegistry::new(vec![lane], || (), put_every_family, String::new).with_expiries(expiries).metrics()
-        + &super::BackupFigures { current_at: std::time::UNIX_EPOCH, gaps: 0, failed_fulls: 0 }.render()
+        + &super::BackupFigures::default().render()
 }
 
 fn put_every_family(sink: &mut dyn MetricSink) {

@@ -12,6 +12,8 @@ pub(super) enum LaneEvent {
     StartFailed(Box<StartError>),
     /// The known data directories of the peers have changed, or the knowledge of the cluster's founding.
     PeersChanged,
+    /// The continuous backups that the node knows have changed. These are their rows.
+    BackupsChanged(Vec<u8>),
     /// A peer has rejected this node's data directory as an older copy.
     RejectedAsOlder,
     /// The lane's log durably states the doubts of a copied data directory. Sent once.

@@ -26,6 +26,7 @@ pub(super) struct NodeHost {
     /// Updated by the links of the lane.
     pub(super) fallback: Arc<AtomicCell<LinkFallback>>,
     pub(super) missing_lifelines: MissingLifelines,
+    pub(super) stored_backups: Vec<u8>,
 }
 
 impl LaneHost for NodeHost {
@@ -55,6 +56,19 @@ impl LaneHost for NodeHost {
 
     fn has_refused_engine(&self) -> bool {
         self.peers.has_refused_engine.load()
+    }
+
+    fn stored_backups(&self) -> &[u8] {
+        &self.stored_backups
+    }
+
+    fn store_backups(&mut self, rows: &[u8]) {
+        // Fails if the node is gone.
+        let _ = self.event_sender.send(LaneEvent::BackupsChanged(rows.to_vec()));
+    }
+
+    fn is_upgraded(&self) -> bool {
+        self.peers.is_upgraded
     }
 
     fn fallback(&self) -> LinkFallback {

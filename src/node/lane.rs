@@ -25,8 +25,9 @@ use super::observe::collect;
 use super::observe::observer::LaneObserver;
 use super::roster::{Roster, RosterView, changed_members};
 use super::store::identity::{SharedPeerRecords, is_older_copy, older_voter_error};
+use super::store::notes::BackupNote;
 use super::store::scrubber::Scrubber;
-use super::store::{closing, doubts};
+use super::store::{backups, closing, doubts};
 use super::tls::credentials::SharedSecurity;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
@@ -231,6 +232,7 @@ impl LaneBuilder {
         let has_peers = self.config.members.len() > 1;
         let closed = closing::read_mark(&self.config.data_dir, self.lane);
         let mut log = Log::open_as(disk, pool.clone(), log_options.clone(), has_peers, closed).map_err(log_failed)?;
+        BackupNote::BORROWED.read(&self.config).inspect(|segments| log.0.writer_mut().borrow_segments(*segments));
         super::store::bundles::check_log(&self.config, self.lane, &mut log.0)?;
         let doubts_write = self.open_journal(&mut log, &reactor).map_err(|error| log_failed(OpenError::Disk(error)))?;
         super::store::charters::complete(&self.config, self.lane, &mut log.0)?;
@@ -396,6 +398,7 @@ impl LaneBuilder {
             rejected: Rc::clone(&registry.rejected),
             fallback: Arc::clone(links.fallback()),
             missing_lifelines: registry.lifelines.missing.clone(),
+            stored_backups: if self.lane == LaneId(0) { backups::read(&self.config.data_dir) } else { Vec::new() },
         }
     }
 

@@ -60,6 +60,8 @@ pub(super) struct Supervisor {
     pub(super) _handshakes: Option<Handshakes>,
     security: Option<SharedSecurity>,
     roster: Arc<Roster>,
+    /// The known continuous backups, while their file lacks a change.
+    unsaved_backups: Option<Vec<u8>>,
     pub(super) data_dir: DataDir,
     /// Keeps other threads off the lanes' cores.
     pub(super) cores: CoreReservation,
@@ -83,6 +85,7 @@ impl Supervisor {
             _handshakes: handshakes,
             security,
             roster,
+            unsaved_backups: None,
             data_dir,
             cores: CoreReservation::default(),
         }
@@ -148,6 +151,7 @@ impl Supervisor {
             match event {
                 LaneEvent::Ready(lane, queue) => queues.push((lane, queue)),
                 LaneEvent::PeersChanged => self.write_peers(),
+                LaneEvent::BackupsChanged(rows) => self.write_backups(rows),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),
                 LaneEvent::DoubtsRecorded => self.data_dir.original.note_recorded(),
                 LaneEvent::StartFailed(error) => return Err(*error),
@@ -198,6 +202,7 @@ impl Supervisor {
             };
             match event {
                 LaneEvent::PeersChanged => self.write_peers(),
+                LaneEvent::BackupsChanged(rows) => self.write_backups(rows),
                 LaneEvent::RejectedAsOlder => self.data_dir.freeze_incarnation(),
                 LaneEvent::DoubtsRecorded => self.data_dir.original.note_recorded(),
                 // The node did not start, and is stopping.
@@ -229,11 +234,22 @@ impl Supervisor {
         }
     }
 
-    /// Saves the founding, the level and the holds if the files lack a change, such as after a failed save.
-    fn complete_save(&self) {
+    /// Saves the founding, the level, the holds and the backups if their files lack a change after a failed save.
+    fn complete_save(&mut self) {
+        if let Some(rows) = self.unsaved_backups.take() {
+            self.write_backups(rows);
+        }
         if self.data_dir.peers.founding.has_unsaved_change() {
             self.write_peers();
         }
+    }
+
+    fn write_backups(&mut self, rows: Vec<u8>) {
+        let failure = super::store::backups::write(&self.roster.config().data_dir, &rows).err();
+        self.unsaved_backups = failure.map(|error| {
+            log(Level::Warning, format_args!("cannot save the list of continuous backups, and tries again: {error}"));
+            rows
+        });
     }
 
     fn write_peers(&self) {

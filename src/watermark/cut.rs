@@ -81,6 +81,8 @@ struct FollowedStream {
     openings: Vec<(Epoch, Index)>,
     /// The first entry beyond the stamp, and the entry that takes its place.
     beyond: Option<(Index, Vec<u8>)>,
+    /// The first stamp of a record beyond the stamp, in each epoch.
+    records_beyond: Vec<Stamp>,
     lost_at: Option<Index>,
     /// The last entry before any loss.
     last: EntryId,
@@ -144,6 +146,7 @@ impl StreamCut {
                 begins_at,
                 openings: Vec::from_iter(begins_at.map(|index| (entered_epoch(&start), index))),
                 beyond: None,
+                records_beyond: Vec::new(),
                 lost_at: None,
                 last: base.before,
                 start,
@@ -227,6 +230,22 @@ impl StreamCut {
         Some(self.first?..=last.min(self.highest()).min(Stamp::epoch_end(self.registry.open_epoch())))
     }
 
+    /// Returns whether the entries so far have a safe transaction after the stamp.
+    pub(crate) fn has_next_transaction(&self) -> bool {
+        let reached = self.registered().map(|(position, floor)| position.last.max(floor)).min().unwrap_or_default();
+        let is_safe = |stamp: &Stamp| match self.registry.last_live(stamp.epoch) {
+            Some(last) => stamp.timestamp <= last,
+            None => stamp.epoch == self.registry.open_epoch() && *stamp <= reached,
+        };
+        self.streams.iter().flat_map(|stream| &stream.records_beyond).any(is_safe)
+    }
+
+    /// Returns whether shard 0 has registered a shard as a stream.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_stream(&self, shard: ShardId) -> bool {
+        self.registry.floor(shard).is_some()
+    }
+
     /// Returns the epoch that is open in the restored cluster.
     fn last_epoch(&self) -> Epoch {
         let unended = self
@@ -291,6 +310,12 @@ impl FollowedStream {
         };
         if self.openings.last().is_none_or(|(last, _)| *last < open) {
             self.openings.push((open, index));
+        }
+        if let ControlRecord::Data(stamp) = control
+            && through.is_some_and(|through| stamp > through)
+            && self.records_beyond.last().is_none_or(|last| last.epoch < stamp.epoch)
+        {
+            self.records_beyond.push(stamp);
         }
         if let ControlRecord::Data(stamp) | ControlRecord::Advance(stamp) = control
             && let Some(through) = through.filter(|through| stamp > *through && self.beyond.is_none())

@@ -153,9 +153,11 @@ fn requests_are_listed() {
     assert_listed("Kinds of requests", |kind| {
         // Some kinds need a flag, a node or a payload.
         let forms: [(usize, &[u8]); 4] = [(8, b""), (1, b""), (40, b""), (52, b"x")];
-        forms.into_iter().find_map(|(offset, body)| {
-            client::decode_request(&row(&[(0, kind), (offset, 1)]), body.into()).ok().map(variant)
-        })
+        let decode = |row, body: &[u8]| client::decode_request(&row, body.into()).ok().map(variant);
+        let backup = [0; size_of::<client::BackupRow>()];
+        let [low, high, ..] = backup.len().to_le_bytes();
+        let found = forms.into_iter().find_map(|(offset, body)| decode(row(&[(0, kind), (offset, 1)]), body));
+        found.or_else(|| decode(row(&[(0, kind), (52, low), (53, high)]), &backup))
     });
     assert_listed("Stream requests", |flag| match client::decode_request(&row(&[(0, 6), (1, flag)]), b""[..].into()) {
         Ok(Request::Stream { command, .. }) => Some(variant(command)),

@@ -1,5 +1,6 @@
 //! `plimsoll backup --follow` with plain records: times, partial copies, gaps and the window.
 
+mod runs;
 mod slips;
 
 use std::fs::{self, File};
@@ -12,6 +13,7 @@ use std::time::SystemTime;
 use plimsoll::backup::{self, BackupImage, BackupMoments, Moment};
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
 use plimsoll::log::Reclaim;
+use plimsoll::types::NodeId;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::loop_device::LoopDevice;
@@ -113,7 +115,16 @@ fn restore(series: &Path, arguments: &str) -> Cluster {
     restored
 }
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+/// Returns the full backups of a series, from the oldest on.
+pub(crate) fn fulls(series: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(series).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let mut fulls =
+        Vec::from_iter(paths.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("full-")));
+    fulls.sort();
+    fulls
+}
+
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
@@ -293,7 +304,7 @@ fn damaged_step_is_followed_by_a_full_backup() {
 }
 
 #[test]
-fn steps_from_two_copies_do_not_pass_for_one_history() {
+fn copy_with_the_files_of_two_continuations_restores_the_moments_of_both() {
     let mut lost = plain("series-fork");
     start(&mut lost);
     let [series, fork] = ["series", "fork"].map(|name| lost.directory().join(name));
@@ -303,11 +314,21 @@ fn steps_from_two_copies_do_not_pass_for_one_history() {
     };
     run(&series, &["one"]);
     copy_series(&series, &fork);
-    run(&series, &["two", "three", "four", "five"]);
+    let first = run(&series, &["two", "three", "four", "five"]);
     run(&fork, &["six"]);
-    copy_series(&fork.join("steps"), &series);
+    copy_series(&fork.join("."), &series);
+    plimsoll(0, &format!("backup --verify {}", series.display()));
+    let all = "one\ntwo\nthree\nfour\nfive\n";
+    assert_eq!(on(&restore(&series, &format!("--through {}", Moment::Time(first))), 0, "read"), all);
+    assert_eq!(on(&restore(&series, ""), 0, "read"), format!("{all}six\n"));
+}
+
+#[test]
+fn steps_of_format_4_from_two_copies_do_not_pass_for_one_history() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    edit_step(&series, 5, &[("previous_ms", "1".to_owned())]);
     assert!(plimsoll(1, &format!("backup --verify {}", series.display())).contains("from different copies"));
-    assert!(on(&plain("series-forked"), 2, &format!("restore {}", series.display())).contains("mixes two backups"));
 }
 
 #[test]
@@ -340,7 +361,7 @@ fn stop_succeeds_only_with_all_commits() {
     append(&lost, "missed\n");
     lost.kill(NODE).unwrap();
     let follower = follow(&lost, &series, "");
-    wait_for("the start", || messages(&series).contains("continues after"));
+    wait_for("the start", || messages(&series).contains("may be stale"));
     assert_eq!(stop(follower), Some(1));
     assert!(messages(&series).contains("may lack the last commits"));
 }
@@ -359,15 +380,20 @@ fn steady_load_is_copied_whole_and_in_order() {
     plimsoll(0, &format!("backup --verify {}", series.display()));
 }
 
+fn work_directory(series: &Path) -> PathBuf {
+    fs::read_dir(series.join("unfinished")).unwrap().next().unwrap().unwrap().path()
+}
+
 #[test]
 fn failed_full_backup_is_counted_until_one_succeeds() {
     let mut lost = plain("series-failures");
     let series = lost.directory().join("series");
-    let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
-    wait_for("a first attempt", || messages(&series).contains("may be stale"));
-    let obstacle = series.join("unfinished/full");
-    fs::write(&obstacle, "").unwrap();
     start(&mut lost);
+    let _follower = follow(&lost, &series, "--metrics 127.0.0.1:0");
+    await_moments(&series, |list| !list.ranges.is_empty());
+    let obstacle = work_directory(&series).join("full");
+    fs::write(&obstacle, "").unwrap();
+    fs::remove_dir_all(&fulls(&series)[0]).unwrap();
     wait_for("a failure", || !metrics(&series).contains("_full_failures 0\n"));
     fs::remove_file(obstacle).unwrap();
     wait_for("no failure", || metrics(&series).contains("_full_failures 0\n"));
@@ -380,9 +406,9 @@ fn deleted_files_are_followed_by_a_full_backup() {
     let series = lost.directory().join("series");
     let follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "kept");
-    for (round, name) in ["full-0000000002", "steps"].into_iter().enumerate() {
-        fs::rename(series.join(name), lost.directory().join(name)).unwrap();
-        wait_for(name, || messages(&series).matches("can restore the moments from").count() > round + 1);
+    for (round, path) in [fulls(&series).remove(0), series.join("steps")].into_iter().enumerate() {
+        fs::rename(&path, lost.directory().join(path.file_name().unwrap())).unwrap();
+        wait_for(path.display(), || messages(&series).matches("can restore the moments from").count() > round + 1);
     }
     assert_eq!(stop(follower), Some(0), "{}", messages(&series));
     assert_eq!(on(&restore(&series, ""), 0, "read"), "kept\n");
@@ -395,7 +421,8 @@ fn backup_outlasts_a_removal_of_empty_directories() {
     let series = lost.directory().join("series");
     let _follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "before");
-    wait_for("the removal", || fs::remove_dir(series.join("unfinished")).is_ok());
+    let work = work_directory(&series);
+    wait_for("the removal", || fs::remove_dir(&work).is_ok() && fs::remove_dir(series.join("unfinished")).is_ok());
     append_followed(&lost, &series, "after");
 }
 
@@ -558,6 +585,6 @@ fn full_backup_comes_from_members_that_the_file_lacks() {
     let _follower = follow(&lost, &series, "");
     await_moments(&series, |list| !list.ranges.is_empty());
     lost.kill(NODE).unwrap();
-    fs::remove_dir_all(series.join("full-0000000002")).unwrap();
+    fs::remove_dir_all(&fulls(&series)[0]).unwrap();
     await_moments(&series, |list| !list.ranges.is_empty());
 }

@@ -234,7 +234,8 @@ pub(crate) fn terminate(process: &mut Child) -> Option<i32> {
 pub(crate) fn follow_into_series(cluster: &Cluster, change: impl FnOnce()) {
     let output = cluster.directory().join("follow.log");
     let printed = || fs::read_to_string(&output).unwrap();
-    let steps = || fs::read_dir(cluster.directory().join("series/steps/000000")).map_or(0, Iterator::count);
+    let groups = || fs::read_dir(cluster.directory().join("series/steps")).into_iter().flatten().flatten();
+    let steps = || groups().map(|group| fs::read_dir(group.path()).map_or(0, Iterator::count)).sum::<usize>();
     let earlier_steps = steps();
     let mut follow = command(cluster, "backup series --follow");
     let mut follow = KillOnDrop(follow.stderr(fs::File::create(&output).unwrap()).spawn().unwrap());

@@ -66,7 +66,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("config::reader",  &[]),
     ("node",            &["address", "backup", "checkpoint", "client::ClientOptions", "config", "disk", "health", "identity", "io", "kafka", "lane", "link", "log",
                           "logging", "metrics", "os", "raft", "ring", "security", "watermark", "wire"]),
-    ("node::follow",    &["backup", "checkpoint", "client", "config", "logging", "metrics", "os"]),
+    ("node::follow",    &["backup", "checkpoint", "client", "config", "logging", "metrics", "os", "wire::client"]),
     ("node::members",   &["client", "config", "logging", "os::affinity", "raft::Role"]),
     ("node::reload",    &["client", "config", "logging", "security"]),
     ("node::takeover",  &["client::ClientOptions", "config", "engine", "log"]),

@@ -1,12 +1,15 @@
-//! The summaries of all steps of a series. A copy may lack files or mix two series, and the clock may have jumped.
+//! The full backups of a line, and the search for a time.
+//!
+//! A copy may lack files, and steps of format 4 may mix two series.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use super::{BackupSeries, StepFile, StepSummary};
+use super::times::{StepSpan, TimeVerdict, judge, moment};
+use super::{BackupSeries, StepSummary};
 use crate::backup::{Backup, Moment};
 
-const SHOWN_TWICE: &str = "its clock was set back, and has shown that time twice; give a stamp or another time";
+const SHOWN_TWICE: &str = "its clock was set back, and may have shown that time twice; give a stamp or another time";
 
 pub(crate) struct SeriesOutline {
     /// The full backups that exist, or should exist.
@@ -27,31 +30,29 @@ impl SeriesOutline {
 }
 
 impl BackupSeries {
-    fn summaries(&self) -> Result<impl Iterator<Item = StepSummary>, String> {
-        Ok((self.first_step()?..=self.last_step()?)
-            .filter_map(|number| Some(StepFile::open(self, number).ok()?.summary)))
-    }
-
-    pub(crate) fn outline(&self) -> Result<SeriesOutline, String> {
+    /// Finds the full backups. Opens the steps of format 5 only if it `reads_steps`, to find every missing full backup.
+    pub(crate) fn outline(&self, reads_steps: bool) -> Result<SeriesOutline, String> {
         let oldest = self.first_step()?;
-        let mut outline =
-            SeriesOutline { fulls: BTreeSet::from_iter(self.fulls()?), strays: Vec::new(), last: None, mixture: None };
-        for step in self.summaries()? {
-            outline.fulls.extend(step.full.filter(|full| *full >= oldest));
-            if let Some(earlier) =
-                outline.last.as_ref().filter(|it| outline.mixture.is_none() && !may_precede(it, &step))
-            {
+        let fulls = BTreeSet::from_iter(self.fulls()?);
+        let mut outline = SeriesOutline { fulls, strays: Vec::new(), last: self.last_summary()?, mixture: None };
+        // The window may have deleted the earlier full backups, and not yet their steps.
+        let kept = outline.last.as_ref().map_or(0, |last| last.kept_from).max(oldest);
+        let numbers = (oldest..=self.last_step()?).take_while(|number| reads_steps || !self.is_format_5(*number));
+        let mut earlier: Option<StepSummary> = None;
+        for step in self.summaries(numbers).chain(outline.last.clone()) {
+            outline.fulls.extend(step.full.filter(|full| *full >= kept));
+            if let Some(earlier) = earlier.as_ref().filter(|it| outline.mixture.is_none() && !may_precede(it, &step)) {
                 outline.mixture = Some(format!(
                     "{} mixes two backups: one ends with step {} at {}, and the other goes on with step {} at {}; move \
                      the steps and the full backups with numbers above {1} to another directory, and use either directory",
-                    self.0.display(),
+                    self.directory.display(),
                     earlier.number,
                     Moment::Time(earlier.time()),
                     step.number,
                     Moment::Time(step.time())
                 ));
             }
-            outline.last = Some(step);
+            earlier = Some(step);
         }
         if let Some(last) = outline.last.as_ref().filter(|_| outline.mixture.is_none()) {
             outline.strays.extend(outline.fulls.iter().filter(|full| self.is_stray(**full, last)));
@@ -73,45 +74,75 @@ impl BackupSeries {
         format!("{} is part of another backup than the steps; move it away", self.full_path(full).display())
     }
 
-    /// Returns the step that was the newest when the clock showed a time. Fails unless the follower saw that time once.
+    /// Returns the step that a time stands for. Fails if it may lack commits, or the clock showed the time twice.
     pub(crate) fn step_at(&self, time: SystemTime) -> Result<StepSummary, String> {
-        let mut why = "that is before its first moment".to_owned();
-        let mut found = None;
-        let mut steps = self.summaries()?.peekable();
-        while let Some(step) = steps.next() {
-            let next = steps.peek();
-            if let Some(next) = next
-                && step.time_before_jump(next).is_some_and(|end| step.time().max(next.time()) <= time && time < end)
-            {
-                return Err(SHOWN_TWICE.to_owned());
-            }
-            let is_superseded = next.is_some_and(|next| next.time() == time || step.time().max(next.time()) < time);
-            if step.time() > time || is_superseded {
-                continue;
-            }
-            if let Some(what) = self.describe_break(&step, next).filter(|_| step.time() < time) {
-                why = what;
-            } else if found.replace(step).is_some() {
-                return Err(SHOWN_TWICE.to_owned());
-            }
+        let time_ms = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let pairs = self.steps_around(time_ms)?;
+        let spans = Vec::from_iter(pairs.iter().map(|(step, next)| StepSpan { step, next: next.as_ref() }));
+        match judge(&spans, time_ms) {
+            TimeVerdict::Restores(step) => Ok(step.clone()),
+            TimeVerdict::After(span) => Err(self.describe_break(span)),
+            TimeVerdict::ShownTwice => Err(SHOWN_TWICE.to_owned()),
+            TimeVerdict::TooEarly => Err("that is before its first moment".to_owned()),
         }
-        found.ok_or(why)
     }
 
-    /// Returns the reason why the times between a step and the next readable step cannot be restored.
-    fn describe_break(&self, step: &StepSummary, next: Option<&StepSummary>) -> Option<String> {
-        let end = Moment::Time(step.time());
-        let Some(next) = next else { return Some(format!("its last moment is {end}")) };
+    /// Returns the steps after which the clock may have shown a time, ascending, each with the next readable step.
+    /// Searches by bisection wherever the steps say that their times rise.
+    fn steps_around(&self, time_ms: u64) -> Result<Vec<(StepSummary, Option<StepSummary>)>, String> {
+        let first = self.first_step()?;
+        let last = self.last_step()?;
+        let mut pairs = Vec::new();
+        let mut next = None;
+        let mut end = last;
+        while let Some(step) = self.summaries((first..=end).rev()).next() {
+            let from = step.clock.map_or(step.number, |clock| clock.rising_from.clamp(first, step.number));
+            let found = self.bisect(from..step.number, time_ms);
+            let span = StepSpan { step: &step, next: next.as_ref() };
+            if span.is_near(time_ms) {
+                pairs.push((step.clone(), next));
+            }
+            pairs.extend(found.map(|found| (found.clone(), self.summaries(found.number + 1..=last).next())));
+            next = if from == step.number { Some(step) } else { self.summaries(from..=last).next() };
+            end = from.saturating_sub(1);
+        }
+        pairs.reverse();
+        Ok(pairs)
+    }
+
+    /// Returns the last readable step up to a time, among steps whose times rise.
+    fn bisect(&self, mut numbers: std::ops::Range<u64>, time_ms: u64) -> Option<StepSummary> {
+        let mut found = None;
+        while !numbers.is_empty() {
+            let middle = numbers.start.midpoint(numbers.end);
+            match self.summaries(middle..numbers.end).next().filter(|step| step.time_ms <= time_ms) {
+                Some(step) => numbers.start = found.insert(step).number + 1,
+                None => numbers.end = middle,
+            }
+        }
+        found
+    }
+
+    /// Returns the reason why a time within a span cannot be restored.
+    fn describe_break(&self, span: StepSpan<'_>) -> String {
+        let StepSpan { step, next } = span;
+        let end = moment(span.restorable().end.saturating_sub(1));
+        let Some(next) = next else { return format!("its last moment is {}", Moment::Time(step.time())) };
         let what = if next.number != step.number + 1 {
             format!("{} is missing or damaged", self.step_path(step.number + 1).display())
         } else if next.unbroken_from != step.unbroken_from {
             next.describe_gap()
-        } else if step.time_before_jump(next).is_some_and(|expected| expected < next.time()) {
-            step.describe_jump(next)?
+        } else if let Err(what) = next.check_follows(step) {
+            what
         } else {
-            next.check_follows(step).err()?
+            let next = Moment::Time(next.time());
+            format!("it was interrupted or behind until {next}, or its clock has jumped; give a stamp or another time")
         };
-        Some(format!("its last moment before that is {end}, because {what}"))
+        if span.restorable().is_empty() {
+            what
+        } else {
+            format!("its last moment before that is {end}, because {what}")
+        }
     }
 }
 

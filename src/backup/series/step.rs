@@ -4,6 +4,7 @@
 //! summary   TOML, with the charters as comments
 //! end       the length of the summary u32, and its CRC32C u32
 //! ```
+//! Most steps of format 5 state the last index only of the shards with new entries, so idle shards take no room.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -13,23 +14,28 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::BackupSeries;
+use super::{BackupSeries, LockedSeries, RunId, StepClock};
 use crate::backup::files::{file_error, open_private, to_toml};
 use crate::backup::{Backup, FORMAT_WITH_BUNDLES, Moment, charters};
-use crate::limits::FRAME_BYTES_MAX;
+use crate::limits::{FRAME_BYTES_MAX, SHARDS_MAX};
 use crate::os::background::write_behind;
 use crate::types::{Charter, crc32c, crc32c_append};
 
 /// Longer than the summary of the most shards.
 const SUMMARY_BYTES_MAX: u32 = 16 << 20;
 
-/// The most by which the clock may differ from a follower's own time between two steps.
-const CLOCK_SLACK_MS: u64 = 2000;
+const FORMAT_WITH_RUNS: u32 = 5;
+
+/// The most steps between two steps that state the last index of every shard.
+const ALL_ENDS_EVERY: u64 = 1000;
+
+/// A follower that catches up ends a step at this length.
+pub(crate) const STEP_BYTES_MAX: u64 = 256 << 20;
 
 /// A long step is read and written in parts of about this length.
 pub(crate) const PART_BYTES: u64 = 128 << 10;
 
-/// The state of a series after a step. A follower that restarts needs nothing else.
+/// The state of a series after a step.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StepSummary {
     pub(crate) format: u32,
@@ -37,6 +43,10 @@ pub(crate) struct StepSummary {
     pub(crate) cluster: String,
     pub(crate) founding: Option<String>,
     pub(crate) number: u64,
+    /// In format 5: the first step of this step's run, and the end of the names of the run before it.
+    #[serde(default)]
+    pub(crate) run_from: u64,
+    pub(crate) previous_run: Option<String>,
     /// A time at which all entries were committed, since 1970, and that time of the previous step.
     pub(crate) time_ms: u64,
     pub(crate) previous_ms: u64,
@@ -49,20 +59,38 @@ pub(crate) struct StepSummary {
     /// The last full backup that was adopted since that gap, and whether it follows no sound full backup.
     pub(crate) full: Option<u64>,
     pub(crate) is_first_full: bool,
-    /// Identifies the last divergence or resync of the node's engine.
+    /// The window may have deleted the files before this full backup.
+    #[serde(default)]
+    pub(crate) kept_from: u64,
+    /// The nodes whose engines have saved the checkpoints of the full backups.
+    #[serde(default)]
+    pub(crate) authors: Vec<u32>,
+    /// Identifies the last divergence of one of these engines, or the last resync of the node's engine.
     pub(crate) table_event: Option<String>,
     /// The full backups up to this number began before such an event, so their checkpoints may be wrong.
     #[serde(default)]
     pub(crate) doubted_through: u64,
     /// The first shard that the node's file reserves for Kafka.
     pub(crate) first_reserved: u32,
-    /// The last index of each shard.
+    /// The last index of each shard. If it is empty, the three next fields stand for it.
     pub(crate) last: Vec<u64>,
+    /// The number of shards, and the sum of their last indexes.
+    #[serde(default)]
+    pub(crate) shards: usize,
+    #[serde(default)]
+    pub(crate) entries: u64,
+    /// Each shard with new entries, and its last index.
+    #[serde(default)]
+    pub(crate) moved: Vec<(usize, u64)>,
     /// The number of this step's pieces, and their CRC32C.
     pub(crate) pieces: u64,
     pub(crate) crc: u32,
+    pub(crate) clock: Option<StepClock>,
     #[serde(skip)]
     pub(crate) charters: Vec<Charter>,
+    /// Whether the step has reached its longest length.
+    #[serde(skip)]
+    pub(crate) is_cut_short: bool,
 }
 
 /// A step with a sound summary.
@@ -90,28 +118,40 @@ impl StepSummary {
         SystemTime::UNIX_EPOCH + Duration::from_millis(self.time_ms)
     }
 
-    /// Returns the time that the next step should have, if the clock has jumped or no follower ran in between.
-    pub(crate) fn time_before_jump(&self, next: &StepSummary) -> Option<SystemTime> {
-        let expected_ms = self.time_ms + next.followed_ms.saturating_sub(self.followed_ms);
-        let has_jumped = expected_ms.abs_diff(next.time_ms) > CLOCK_SLACK_MS;
-        has_jumped.then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(expected_ms))
+    pub(crate) fn has_all_ends(&self) -> bool {
+        !self.last.is_empty()
     }
 
-    /// Returns a sentence on the times that a jump before the next step puts in doubt.
-    pub(crate) fn describe_jump(&self, next: &StepSummary) -> Option<String> {
-        let expected = self.time_before_jump(next)?;
-        let [last, from, to] = [self.time(), expected, next.time()].map(Moment::Time);
-        Some(if expected > next.time() {
-            format!("the backup's clock was set back from {from} to {to}, and may have shown that time twice")
-        } else {
-            format!("the backup has no times between {last} and {to}: it was interrupted, or its clock has jumped")
-        })
+    pub(crate) fn shard_count(&self) -> usize {
+        if self.has_all_ends() { self.last.len() } else { self.shards }
+    }
+
+    pub(super) fn all_entries(&self) -> u64 {
+        if self.has_all_ends() { self.last.iter().sum() } else { self.entries }
+    }
+
+    /// Returns the shards whose last index the step states, with that index.
+    pub(crate) fn ends(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.last.iter().copied().enumerate().chain(self.moved.iter().copied())
+    }
+
+    /// Returns the summary for the file. A restart and a restore begin at a step with all ends.
+    fn stored_after(&self, previous: &StepSummary) -> StepSummary {
+        let mut stored = self.clone();
+        let begins_part = [self.run_from, self.unbroken_from].contains(&self.number) || self.full != previous.full;
+        if self.format == FORMAT_WITH_RUNS && !begins_part && !self.number.is_multiple_of(ALL_ENDS_EVERY) {
+            stored.shards = self.shard_count();
+            stored.entries = self.all_entries();
+            stored.moved = self.ends().filter(|(at, last)| previous.last.get(*at) != Some(last)).collect();
+            stored.last.clear();
+        }
+        stored
     }
 
     /// Returns whether a full backup with this founding is of the step's cluster. Old backups state no founding.
     pub(crate) fn shares_history(&self, full: &Backup, founding: Option<&str>) -> bool {
         self.cluster == full.cluster
-            && self.last.len() == full.shard.len()
+            && self.shard_count() == full.shard.len()
             && self.founding.as_deref().zip(founding).is_none_or(|(own, other)| own == other)
     }
 
@@ -184,18 +224,22 @@ fn read_summary(file: &File, number: u64) -> io::Result<(u64, StepSummary)> {
     let mut text = vec![0; len_bytes as usize];
     file.read_exact_at(&mut text, offset)?;
     let text = str::from_utf8(&text).ok().filter(|_| crc32c(&text) == crc).ok_or_else(partial)?;
-    let summary = toml::from_str::<StepSummary>(text).ok().filter(|summary| summary.format == FORMAT_WITH_BUNDLES);
+    let is_known = |summary: &StepSummary| {
+        [FORMAT_WITH_BUNDLES, FORMAT_WITH_RUNS].contains(&summary.format) && summary.shards <= SHARDS_MAX as usize
+    };
+    let summary = toml::from_str::<StepSummary>(text).ok().filter(is_known);
     let mut summary = summary.ok_or_else(|| io::Error::other("its format is unknown; use a later release"))?;
     if summary.number != number {
         return Err(io::Error::other(format!("the file holds step {}", summary.number)));
     }
-    summary.charters = charters::decode(text, summary.last.len()).map_err(io::Error::other)?;
+    summary.charters = charters::decode(text, summary.shard_count()).map_err(io::Error::other)?;
+    summary.is_cut_short = offset >= STEP_BYTES_MAX;
     Ok((offset, summary))
 }
 
 impl StepWriter {
-    pub(crate) fn create(series: &BackupSeries) -> Result<StepWriter, String> {
-        let path = series.unfinished().join("step");
+    pub(crate) fn create(target: &LockedSeries) -> Result<StepWriter, String> {
+        let path = target.work().join("step");
         let file = open_private(&path).and_then(|file| file.set_len(0).map(|()| file));
         let file = file.map_err(|error| file_error(&path, &error))?;
         Ok(StepWriter { path, file, pieces: 0, pieces_bytes: 0, sent_bytes: 0, crc: 0 })
@@ -215,14 +259,23 @@ impl StepWriter {
     }
 
     /// Completes the summary, and makes the step durable under its final name.
-    pub(crate) fn finish(mut self, series: &BackupSeries, summary: &mut StepSummary) -> Result<(), String> {
-        summary.format = FORMAT_WITH_BUNDLES;
+    pub(crate) fn finish(
+        mut self,
+        target: &LockedSeries,
+        summary: &mut StepSummary,
+        previous: &StepSummary,
+    ) -> Result<(), String> {
+        let series = target.series();
+        let (run_from, previous_run) = series.origin_of(summary.number);
+        summary.format = if series.is_format_5(summary.number) { FORMAT_WITH_RUNS } else { FORMAT_WITH_BUNDLES };
+        summary.run_from = run_from;
+        summary.previous_run = previous_run.map(RunId::suffix);
         summary.pieces = self.pieces;
         summary.crc = self.crc;
-        let text = charters::encode(&summary.charters) + &to_toml(summary)?;
+        let text = charters::encode(&summary.charters) + &to_toml(&summary.stored_after(previous))?;
         self.write([text.as_bytes(), bytemuck::bytes_of(&[text.len() as u32, crc32c(text.as_bytes())])])?;
         self.file.sync_all().map_err(|error| file_error(&self.path, &error))?;
-        series.publish(&self.path, &series.step_path(summary.number))
+        target.publish(&self.path, &series.step_path(summary.number))
     }
 
     fn write(&mut self, parts: [&[u8]; 2]) -> Result<(), String> {

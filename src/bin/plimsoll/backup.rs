@@ -65,6 +65,9 @@ pub(crate) fn back_up(arguments: &BackupArguments) -> Result<CommandResult, Comm
     if arguments.following.follow {
         return series::follow(&arguments.following, &config, &arguments.directory);
     }
+    if arguments.following.retire {
+        return series::retire(&arguments.following, &config, &arguments.directory);
+    }
     if !arguments.from.is_empty() {
         return back_up_stopped(arguments, &config);
     }

@@ -10,6 +10,7 @@ use plimsoll::types::{NodeSet, ShardId};
 use serde_json::json;
 
 use crate::common::ClusterArgs;
+use plimsoll::client::ContinuousBackup;
 use plimsoll::local::program::{CommandError, CommandResult, print_line};
 
 #[derive(Args, Debug)]
@@ -54,6 +55,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
             let way_back = overview.way_back();
             print_line(&format!("\nrelease: {}", describe_releases(&overview)));
             print_line(&format!("level: {}\nway back: {way_back}", way_back.level));
+            for ContinuousBackup { node, directory, lag, .. } in overview.backups() {
+                print_line(&format!("backup: {directory} beside node {node}, with a lag of {} s", lag.as_secs()));
+            }
             if overview.has_bundles() {
                 print_line("bundles: shard 0 holds the transactions of all streams");
             }
@@ -107,7 +111,9 @@ fn as_json(overview: &Overview, shards: usize) -> String {
             "release": way_back.release, "held_for": way_back.held_for, "is_known": way_back.unknown.is_empty(),
             "holding": ids(way_back.holding), "without_hold": ids(way_back.without_hold),
             "earlier_nodes": ids(way_back.earlier_nodes), "earlier_engines": ids(way_back.earlier_engines),
+            "earlier_backups": ids(way_back.earlier_backups),
         },
+        "backups": overview.backups().iter().map(backup_as_json).collect::<Vec<_>>(),
         "has_bundles": overview.has_bundles(),
         "topics_without_retention": overview.topics_without_retention(),
         "verdict": overview.to_string(),
@@ -129,6 +135,13 @@ fn as_json(overview: &Overview, shards: usize) -> String {
         });
     }
     all.to_string()
+}
+
+fn backup_as_json(backup: &ContinuousBackup) -> serde_json::Value {
+    json!({
+        "node": backup.node.0, "directory": backup.directory,
+        "lag_s": backup.lag.as_secs_f64(), "silence_s": backup.silence.as_secs_f64(),
+    })
 }
 
 fn ids(nodes: NodeSet) -> Vec<u32> {

@@ -2,6 +2,7 @@
 
 pub(super) mod assembly;
 pub(super) mod backlogs;
+mod backups;
 mod chains;
 pub(super) mod clients;
 pub(super) mod connections;
@@ -27,6 +28,7 @@ use core::ops::Range;
 
 use self::assembly::LargeRecords;
 use self::backlogs::CatchUps;
+use self::backups::BackupRoster;
 use self::clients::Clients;
 use self::connections::ConnectedPeers;
 use self::drain::DrainState;
@@ -44,7 +46,7 @@ use crate::identity::level::LevelStanding;
 use crate::log::Log;
 use crate::raft::{Effects, ReadId};
 use crate::types::{ClusterLevel, Time};
-use crate::wire::client::NodeFacts;
+use crate::wire::client::{BackupRow, NodeFacts};
 
 /// The lane's log, peers, clients and time. Shards borrow it for each step.
 pub(super) struct Context<P: Platform> {
@@ -59,6 +61,7 @@ pub(super) struct Context<P: Platform> {
     pub(super) clients: Clients,
     pub(super) drain: DrainState,
     pub(super) engines: EngineWatch,
+    pub(super) backups: BackupRoster,
     pub(super) latencies: Latencies,
     /// `None` if the cluster serves no engine.
     /// Boxed, because each update takes it out.
@@ -95,7 +98,10 @@ impl<P: Platform> Context<P> {
     ) -> Self {
         let mut active = ShardSet::new(shards);
         active.insert_all();
+        let host = observer.host();
+        let stored = BackupRow::decode_all(host.stored_backups()).unwrap_or_default();
         Context {
+            backups: BackupRoster::new(now, stored, host.is_upgraded()),
             now,
             log,
             observer,

@@ -44,7 +44,8 @@ impl LevelExchange {
         let Some(first) = shards.first().filter(|shard| shard.id == ShardId(0)) else { return };
         let connected = cx.connected_peers.connected();
         let earlier_peers = cx.with_founding(|state| state.earlier_peers).intersection(connected);
-        let own = LevelNote { stated: cx.level.stated(), cluster: cx.level.cluster, term: first.raft.term() };
+        let stated = if cx.has_earlier_backup() { cx.level.cluster } else { cx.level.stated() };
+        let own = LevelNote { stated, cluster: cx.level.cluster, term: first.raft.term() };
         let followers =
             (first.raft.role() == Role::Leader).then(|| first.raft.members().all().without(cx.options.node));
         let level = self.agreement.conclude(LevelFacts { own, followers, earlier_peers });

@@ -63,6 +63,10 @@ impl Shard {
         if self.position == 0 && cx.engines.has_takeover() {
             cx.report_engines(raft, &mut report);
         }
+        if self.id == ShardId(0) {
+            cx.backups.report(cx.now, &mut report);
+            report.note(Symptom::HasEarlierBackup, cx.has_earlier_backup());
+        }
         report.note(Symptom::HoldsWayBack, cx.level.is_held);
         report.note(Symptom::HasEarlierEngine, cx.level.has_earlier_engine);
         report.note(Symptom::EngineRefused, cx.engines.refused.is_some() || cx.host().has_refused_engine());

@@ -76,6 +76,8 @@ pub(in crate::log) struct WriteHead {
     /// Bytes kept free at the end of the last segment for copies of all votes and bases.
     copy_reserve_bytes: u64,
     pub(in crate::log) segments_max: u64,
+    /// The capacity in the options, while `segments_max` exceeds it after a restore.
+    pub(super) own_segments_max: Option<u64>,
     /// The number of further segments in which the log keeps entries that it may drop.
     pub(super) stretch: u64,
     /// Whether the whole log is created in advance.
@@ -103,7 +105,7 @@ pub(in crate::log) struct WriteHead {
     is_delayed: bool,
     /// Whether the segment that is being created is made from the oldest segment.
     is_overwriting: bool,
-    can_discard: bool,
+    pub(super) can_discard: bool,
     /// Position of the next batch, if it fits there.
     pub(in crate::log) next: LogPosition,
     pub(in crate::log) sequence: u64,
@@ -140,6 +142,7 @@ impl WriteHead {
             copy_reserve_bytes: copies_bytes(options.shards.len(), options.base_state_bytes, disk.block_bytes())
                 .min(disk.segment_bytes() / 4),
             segments_max: options.segments_max.min(u64::from(u32::MAX)),
+            own_segments_max: None,
             stretch: 0,
             preallocate: options.preallocate,
             first,

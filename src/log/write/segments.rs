@@ -16,6 +16,19 @@ impl BatchWriter {
         self.head.stretch = (bytes / self.head.segment_bytes).min(u32::MAX.into());
     }
 
+    /// Raises the capacity of a log that a restore has written with this many segments, unless it has shrunk or wrapped
+    /// around since. The log returns to its own capacity once it needs only half of that.
+    pub(crate) fn borrow_segments(&mut self, segments: u64) {
+        let head = &mut self.head;
+        if head.can_discard
+            && head.first < segments
+            && head.segments_max < segments
+            && (head.first == 0 || head.segments() > head.segments_max)
+        {
+            head.own_segments_max = Some(core::mem::replace(&mut head.segments_max, segments));
+        }
+    }
+
     /// Requests a segment beyond the capacity if the log needs one, and may keep its oldest segment.
     #[inline]
     pub(in crate::log) fn stretch(&mut self, disk: &mut impl Disk) {
@@ -41,6 +54,10 @@ impl BatchWriter {
             "segment {segment} is not in use"
         );
         self.head.needed = segment;
+        let needed_segments = u64::from(self.head.next.segment - segment) + 1;
+        if let Some(own) = self.head.own_segments_max.take_if(|own| needed_segments <= own.div_ceil(2)) {
+            self.head.segments_max = own;
+        }
     }
 
     /// Lets the open batch and all later ones say that the log begins after its oldest segment.

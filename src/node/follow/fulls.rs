@@ -1,7 +1,8 @@
 //! Decides when a series gets its next full backup, and writes that beside the steps.
 //!
-//! A restored log must hold one full backup and the steps after it. So the next full backup is due after a quarter of
-//! the log, once the engine has a new checkpoint. It also waits until the steps are as long as the last one's entries.
+//! A full backup shortens a restore, and costs its entries and the checkpoint's new files. So it is due once the steps
+//! since the last full backup are as long as that, and have filled a quarter of a log. A series then grows by at most
+//! twice its entries.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use crate::backup::series::{LockedSeries, StepFile, StepSummary};
 use crate::backup::{self, Backup, BackupSource};
-use crate::checkpoint::CheckpointStore;
+use crate::checkpoint::{CheckpointStore, Manifest};
 use crate::client::{Client, ClientOptions};
 use crate::config::Config;
 use crate::logging::{Level, log, log_info};
 use crate::node::checkpoints::fetch_newest;
 use crate::node::store::notes::BackupNote;
-use crate::types::{FoundingId, KeepRule, NodeId};
+use crate::types::{FoundingId, KeepRule, NodeId, NodeSet};
 
 /// The deadline of each request. A node that is behind may need some time.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -29,7 +30,7 @@ const LOOK_PAUSE_FACTOR: u32 = 100;
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A restore keeps the place of each piece in memory.
-const PIECES_MAX: u64 = 1 << 20;
+const PIECES_MAX: u64 = 1 << 24;
 
 /// The assumed length of a log that fills its device, if its node has left no note.
 const DEVICE_BYTES: u64 = 64 << 30;
@@ -51,6 +52,10 @@ pub(super) struct FullBackups {
     /// That time at the last adoption, and the length of that backup's entries.
     adopted_ms: u64,
     adopted_bytes: u64,
+    /// The length of its checkpoint.
+    adopted_tables_bytes: u64,
+    /// The node's last known checkpoint, and the length of its files that the series lacks.
+    missing: Option<(PathBuf, u64)>,
     /// The steps since then.
     steps_bytes: u64,
     pieces: u64,
@@ -84,13 +89,15 @@ impl FullBackups {
             begun: Instant::now(),
             adopted_ms: 0,
             adopted_bytes: 0,
+            adopted_tables_bytes: 0,
+            missing: None,
             steps_bytes: 0,
             pieces: 0,
             checkpoint: None,
             failures: 0,
             failed_at: Instant::now(),
             auditing: None,
-            audit_at: Instant::now(),
+            audit_at: Instant::now() + AUDIT_PERIOD,
             damaged: None,
             look_at: Instant::now(),
         }
@@ -102,10 +109,12 @@ impl FullBackups {
 
     /// Continues after an earlier run. Fails if the last step lacks a file that its restore needs.
     pub(super) fn resume(&mut self, last: &StepSummary) -> Result<(), String> {
-        let series = &self.target.series;
+        let series = &self.target.series();
         StepFile::open(series, last.number)?.check()?;
         let Some(full) = last.full else { return Ok(()) };
+        self.audit_at = Instant::now();
         self.adopted_bytes = series.check_lengths(full)?.bytes();
+        self.adopted_tables_bytes = series.checkpoint_of(full).as_ref().map_or(0, tables_bytes);
         self.adopted_ms = series.adoption(full)?.map_or(0, |step| step.followed_ms);
         for step in series.steps_after(full)? {
             let step = step?;
@@ -120,7 +129,7 @@ impl FullBackups {
         let Some((number, thread)) = self.writing.take_if(|(_, thread)| thread.is_finished()) else { return };
         match thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
             Ok(backup) => {
-                log_info(format_args!("{} is complete", self.target.series.full_path(number).display()));
+                log_info(format_args!("{} is complete", self.target.series().full_path(number).display()));
                 self.written = Some((number, backup));
                 self.failures = 0;
             }
@@ -140,7 +149,8 @@ impl FullBackups {
             self.look_for_files(last);
         }
         if let Some(full) = last.full.filter(|_| self.auditing.is_none() && Instant::now() >= self.audit_at) {
-            let series = self.target.series.clone();
+            let series = self.target.series();
+            series.shared.distrust();
             let number = last.number;
             let thread = crate::os::thread::spawn("backup-audit", move || series.check_through(full, number));
             self.auditing = thread.ok().map(|thread| (full, thread));
@@ -152,7 +162,7 @@ impl FullBackups {
     pub(super) fn look_for_files(&mut self, last: &StepSummary) {
         let began = Instant::now();
         if let Some(full) = last.full.filter(|_| self.is_sound(last))
-            && let Err(what) = self.target.series.check_present(full, last.number)
+            && let Err(what) = self.target.series().check_present(full, last.number)
         {
             self.give_up(full, &what);
         }
@@ -164,10 +174,14 @@ impl FullBackups {
         self.damaged = Some(full);
     }
 
-    /// Lets the next step doubt all earlier checkpoints, if the node's engine has diverged or got a resync.
-    pub(super) fn review_tables(&self, next: &mut StepSummary) {
+    /// Lets the next step doubt all earlier checkpoints, if one of their engines has diverged, or the node's engine has
+    /// got a resync.
+    pub(super) fn review_tables(&self, next: &mut StepSummary, diverged: NodeSet) {
+        let diverged = diverged.intersection(next.authors.iter().copied().map(NodeId).collect());
         let event = if CheckpointStore::new(self.config.checkpoints()).has_diverged() {
             Some("diverged".to_owned())
+        } else if !diverged.is_empty() {
+            Some(format!("diverged {diverged}"))
         } else {
             BackupNote::RESYNC.read(&self.config).map(|id| format!("resync {id}"))
         };
@@ -190,25 +204,33 @@ impl FullBackups {
     }
 
     /// Returns whether a full backup needs a step to begin after, or to be adopted by.
-    pub(super) fn wants_step(&self, last: &StepSummary) -> bool {
+    pub(super) fn wants_step(&mut self, last: &StepSummary) -> bool {
         self.written.is_some() || self.is_due(last)
     }
 
-    /// Returns the full backup that this step continues without a gap, and whose entries it has passed.
-    pub(super) fn adoptable(&self, step: &StepSummary) -> Option<u64> {
-        let (number, backup) = self.written.as_ref()?;
+    /// Lets a step adopt the written full backup, if it continues that without a gap and has passed its entries.
+    pub(super) fn adopt(&self, step: &mut StepSummary) {
+        let Some((number, backup)) = &self.written else { return };
         let has_passed = backup.shard.iter().zip(&step.last).all(|(content, last)| content.last <= *last);
-        (has_passed && step.unbroken_from < *number).then_some(*number)
+        if has_passed && step.unbroken_from < *number {
+            step.is_first_full = !self.is_sound(step);
+            step.full = Some(*number);
+            let author = self.target.series().checkpoint_of(*number).and_then(|manifest| manifest.author);
+            step.authors.extend(author.map(|author| author.node.0).filter(|node| !step.authors.contains(node)));
+        }
     }
 
     /// Notes a new step, and begins a full backup after it if one is due.
     pub(super) fn on_step(&mut self, step: &StepSummary, len_bytes: u64, cluster: ClientOptions) {
         self.steps_bytes += len_bytes;
         self.pieces += step.pieces;
-        if let Some((_, backup)) = self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it) {
+        if let Some((full, backup)) =
+            self.written.take_if(|(it, _)| step.full == Some(*it) || step.unbroken_from >= *it)
+        {
             self.adopted_ms = step.followed_ms;
-            self.audit_at = Instant::now() + AUDIT_PERIOD;
             self.adopted_bytes = backup.bytes();
+            self.adopted_tables_bytes = self.target.series().checkpoint_of(full).as_ref().map_or(0, tables_bytes);
+            self.missing = None;
             self.steps_bytes = len_bytes;
             self.pieces = step.pieces;
         }
@@ -217,14 +239,16 @@ impl FullBackups {
             let config = Arc::clone(&self.config);
             let target = Arc::clone(&self.target);
             let after = step.clone();
-            match crate::os::thread::spawn("backup-full", move || write_full(&config, cluster, &target, &after)) {
+            match crate::os::thread::spawn("backup-full", move || {
+                target.add_full(|| write_full(&config, cluster, &target, &after))
+            }) {
                 Ok(thread) => self.writing = Some((step.number + 1, thread)),
                 Err(error) => self.fail(&error.to_string()),
             }
         }
     }
 
-    fn is_due(&self, last: &StepSummary) -> bool {
+    fn is_due(&mut self, last: &StepSummary) -> bool {
         let doublings = self.failures.checked_sub(1).map(|it| it.min(DOUBLINGS_MAX[usize::from(self.is_sound(last))]));
         let is_paused = doublings.is_some_and(|doublings| self.failed_at.elapsed().as_secs() < 1 << doublings);
         if self.writing.is_some() || self.written.is_some() || is_paused {
@@ -238,9 +262,29 @@ impl FullBackups {
         let is_long = self.steps_bytes >= self.adopted_bytes.max(log_bytes / 4)
             && (!self.config.engine.streams
                 || self.steps_bytes >= log_bytes
-                || self.newest_checkpoint() != self.checkpoint);
+                || self.newest_checkpoint() != self.checkpoint)
+            && self.steps_bytes >= self.adopted_bytes + self.new_tables_bytes(last);
         let age = Duration::from_millis(self.followed_ms().saturating_sub(self.adopted_ms));
         !self.is_sound(last) || is_long || self.pieces >= PIECES_MAX || self.window.is_some_and(|window| age >= window)
+    }
+
+    /// Returns the length of the checkpoint's files that a full backup would store. It would request or fetch a whole
+    /// checkpoint if the node's engine makes marks, or has saved no new checkpoint.
+    fn new_tables_bytes(&mut self, last: &StepSummary) -> u64 {
+        let store = CheckpointStore::new(self.config.checkpoints());
+        let path = store.newest_path().filter(|path| Some(path) != self.checkpoint.as_ref());
+        let Some(path) = path.filter(|_| matches!(store.read_mark(), Ok(None))) else {
+            return self.adopted_tables_bytes;
+        };
+        if self.missing.as_ref().is_none_or(|(known, _)| *known != path) {
+            let series = self.target.series();
+            let missing_bytes = store.newest().ok().flatten().map_or(self.adopted_tables_bytes, |newest| {
+                let missing = series.shared.missing_bytes(newest.manifest()).ok();
+                missing.filter(|_| series.is_format_5(last.number)).unwrap_or_else(|| tables_bytes(newest.manifest()))
+            });
+            self.missing = Some((path, missing_bytes));
+        }
+        self.missing.as_ref().map_or(0, |(_, missing_bytes)| *missing_bytes)
     }
 
     fn newest_checkpoint(&self) -> Option<PathBuf> {
@@ -248,17 +292,24 @@ impl FullBackups {
     }
 }
 
+fn tables_bytes(manifest: &Manifest) -> u64 {
+    manifest.files.iter().map(|file| file.len_bytes).sum()
+}
+
 /// Writes the full backup after a step, from the own node if that can serve.
 fn write_full(
     config: &Config,
     cluster: ClientOptions,
-    target: &LockedSeries,
+    target: &Arc<LockedSeries>,
     after: &StepSummary,
 ) -> Result<Backup, String> {
     target.check_place()?;
-    let series = &target.series;
-    let [directory, fetched] = ["full", "checkpoints"].map(|name| series.unfinished().join(name));
-    let _ = fs::remove_dir_all(&directory);
+    let series = target.series();
+    let [directory, fetched] = ["full", "checkpoints"].map(|name| target.work().join(name));
+    let write_in_place = |source: &BackupSource| {
+        target.check_place()?;
+        backup::write_for_series(source, &directory, series.is_format_5(after.number).then_some(target))
+    };
     let founding = after.founding.as_ref().and_then(|text| FoundingId::new(u64::from_str_radix(text, 16).ok()?));
     let source = BackupSource {
         cluster: ClientOptions { deadline: DEADLINE, founding, ..cluster },
@@ -268,9 +319,9 @@ fn write_full(
         first_reserved: config.first_reserved_shard(),
     };
     let drops_oldest = after.charters[0].is_declared() && after.charters[0].rule() == KeepRule::Oldest;
-    let write = |source: &BackupSource| match write_in_place(target, source, &directory) {
+    let write = |source: &BackupSource| match write_in_place(source) {
         Err(why) if source.streams && drops_oldest => {
-            let backup = write_in_place(target, &BackupSource { checkpoints: None, ..source.clone() }, &directory)?;
+            let backup = write_in_place(&BackupSource { checkpoints: None, ..source.clone() })?;
             log(
                 Level::Warning,
                 format_args!("the backup has no checkpoint, so an engine may not start from it: {why}"),
@@ -281,18 +332,14 @@ fn write_full(
     };
     let written = write(&source).or_else(|why| {
         target.check_place()?;
+        fs::create_dir(&fetched).map_err(|error| format!("{why}; cannot create {}: {error}", fetched.display()))?;
         write_from_peer(config, &source, &fetched, write).map_err(|other| format!("{why}; from another node: {other}"))
     });
     target.check_place()?;
     let _ = fs::remove_dir_all(&fetched);
     let backup = written?;
-    series.publish(&directory, &series.full_path(after.number + 1))?;
+    target.publish(&directory, &series.full_path(after.number + 1))?;
     Ok(backup)
-}
-
-fn write_in_place(target: &LockedSeries, source: &BackupSource, directory: &Path) -> Result<Backup, String> {
-    target.check_place()?;
-    backup::write_for_series(source, directory)
 }
 
 /// Fetches a peer's checkpoint into `fetched`, and writes the backup from the first peer that can serve.

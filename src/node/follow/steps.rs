@@ -1,23 +1,24 @@
 //! Reads the entries of a step from any node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::backup::check_entries;
-use crate::backup::series::{BackupSeries, PART_BYTES, StepSummary, StepWriter};
+use crate::backup::series::{LockedSeries, PART_BYTES, PlaceError, STEP_BYTES_MAX, StepSummary, StepWriter};
+use crate::backup::{BackupError, check_entries};
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::config::Config;
-use crate::types::{EntryId, Index, NodeId, ShardId};
+use crate::types::{ClusterLevel, EntryId, Index, NodeId, NodeSet, ShardId};
 
 /// The time after which a silent or lagging node is left for the next node.
-const DEADLINE: Duration = Duration::from_secs(2);
+pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 
 const REVIEW_PERIOD: Duration = Duration::from_secs(60);
 
 const READ_BYTES: u32 = 1 << 20;
 
-/// A follower that catches up ends a step at this length.
-const STEP_BYTES_MAX: u64 = 256 << 20;
+/// The number of idle shards whose base is asked for in each step.
+const IDLE_BASES: usize = 16;
 
 pub(super) enum StepFailure {
     /// A later attempt may succeed.
@@ -25,11 +26,36 @@ pub(super) enum StepFailure {
     /// No node that answers still has the next entries.
     Dropped(String),
     OtherCluster(String),
+    /// Another run has taken the series over.
+    Taken(String),
 }
 
 impl From<String> for StepFailure {
     fn from(what: String) -> StepFailure {
         StepFailure::Passing(what)
+    }
+}
+
+impl From<PlaceError> for StepFailure {
+    fn from(error: PlaceError) -> StepFailure {
+        match error {
+            PlaceError::Taken(what) => StepFailure::Taken(what),
+            PlaceError::Passing(what) => StepFailure::Passing(what),
+        }
+    }
+}
+
+impl StepFailure {
+    /// Returns the error of a follower that ends with this failure.
+    pub(super) fn into_error(self, directory: &Path) -> BackupError {
+        match self {
+            StepFailure::Passing(what) | StepFailure::Dropped(what) => BackupError::Behind(what),
+            StepFailure::Taken(what) => BackupError::Unsuitable(what),
+            StepFailure::OtherCluster(what) => BackupError::Unsuitable(format!(
+                "{} follows another cluster: {what}; give a new directory",
+                directory.display()
+            )),
+        }
     }
 }
 
@@ -40,10 +66,26 @@ pub(super) struct CommittedEnds {
     pub(super) doubt: Option<String>,
 }
 
+/// The knowledge about idle shards.
+#[derive(Default)]
+pub(super) struct IdleShards {
+    /// The voters of each shard that has had no news, while its log ends with this index.
+    pub(super) voters: BTreeMap<ShardId, (u64, NodeSet)>,
+    /// The nodes that have not answered, and the time of their next chance.
+    pub(super) silent: BTreeMap<NodeId, Instant>,
+}
+
 impl CommittedEnds {
     pub(super) fn are_after(&self, copied: &[u64]) -> bool {
         self.last.iter().zip(copied).any(|(end, copied)| end > copied)
     }
+}
+
+/// One node's knowledge of the whole cluster.
+pub(super) struct ClusterSurvey {
+    pub(super) level: ClusterLevel,
+    /// The nodes whose engines have diverged.
+    pub(super) diverged: NodeSet,
 }
 
 /// The entries of the next step so far.
@@ -55,8 +97,8 @@ pub(super) struct OpenStep {
 }
 
 impl OpenStep {
-    pub(super) fn after(series: &BackupSeries, last: &[u64]) -> Result<OpenStep, String> {
-        Ok(OpenStep { writer: StepWriter::create(series)?, last: last.to_vec(), lengths: vec![0; last.len()] })
+    pub(super) fn after(target: &LockedSeries, last: &[u64]) -> Result<OpenStep, String> {
+        Ok(OpenStep { writer: StepWriter::create(target)?, last: last.to_vec(), lengths: vec![0; last.len()] })
     }
 
     fn append(&mut self, at: usize, (piece, last): (Vec<u8>, Index)) -> Result<(), String> {
@@ -79,6 +121,10 @@ pub(super) struct StepCopier {
     bases: BTreeMap<usize, (Index, Vec<u8>)>,
     /// The length of each shard's entries in the last step.
     lengths: Vec<u64>,
+    /// The shards with entries since their base was asked for, and the idle shard whose base comes next.
+    moved: BTreeSet<usize>,
+    next_base: usize,
+    pub(super) idle: IdleShards,
 }
 
 impl StepCopier {
@@ -92,10 +138,13 @@ impl StepCopier {
             review_at: Instant::now(),
             bases: BTreeMap::new(),
             lengths: Vec::new(),
+            moved: BTreeSet::new(),
+            next_base: 0,
+            idle: IdleShards::default(),
         }
     }
 
-    fn client(&mut self) -> Result<&mut Client, String> {
+    pub(super) fn client(&mut self) -> Result<&mut Client, String> {
         let client = self.client.take().map_or_else(|| Client::connect(self.options.clone()), Ok);
         Ok(self.client.insert(client.map_err(|error| error.to_string())?))
     }
@@ -107,7 +156,7 @@ impl StepCopier {
     }
 
     /// Asks one node after another, until one has an answer.
-    fn ask_any<T>(
+    pub(super) fn ask_any<T>(
         &mut self,
         mut ask: impl FnMut(&mut Client, NodeId) -> Result<T, ClientError>,
     ) -> Result<T, StepFailure> {
@@ -129,53 +178,28 @@ impl StepCopier {
         })
     }
 
-    /// Asks where the shards begin that no engine reads.
-    fn ask_bases(&mut self, summary: &StepSummary) -> Result<(), StepFailure> {
+    pub(super) fn survey(&mut self) -> Result<ClusterSurvey, StepFailure> {
+        let report = self.ask_any(|client, node| client.health(node, ShardId(0), DEADLINE))?;
+        Ok(ClusterSurvey { level: ClusterLevel::from_number(report.level), diverged: report.diverged })
+    }
+
+    /// Asks where the shards begin that no engine reads: each busy shard, and the next few idle shards.
+    pub(super) fn ask_bases(&mut self, summary: &StepSummary) -> Result<(), StepFailure> {
         let has_streams = self.client()?.has_streams();
-        for (at, _) in
-            summary.charters.iter().enumerate().filter(|(_, it)| !has_streams || it.purpose.releases_by_itself())
-        {
+        let count = summary.charters.len();
+        let is_unread = |at: &usize| !has_streams || summary.charters[*at].purpose.releases_by_itself();
+        let idle =
+            Vec::from_iter((0..count).map(|at| (at + self.next_base) % count).filter(is_unread).take(IDLE_BASES));
+        self.next_base = idle.last().map_or(0, |last| last + 1);
+        let mut asked = std::mem::take(&mut self.moved);
+        asked.extend(idle);
+        for at in asked.into_iter().filter(|at| *at < count).filter(is_unread) {
             let base = self.ask_any(|client, node| client.base(node, ShardId(at as u32)))?;
             if self.bases.get(&at).is_none_or(|(first, _)| *first < base.next) {
                 self.bases.insert(at, (base.next, base.bytes));
             }
         }
         Ok(())
-    }
-
-    /// Asks the leaders how far the shards are committed. Checks that the cluster continues the series.
-    pub(super) fn ask_ends(&mut self, summary: &mut StepSummary) -> Result<CommittedEnds, StepFailure> {
-        self.ask_bases(summary)?;
-        let mut ends = CommittedEnds { last: Vec::new(), doubt: None };
-        for shard in (0..self.client()?.shards()).map(ShardId) {
-            let client = self.client()?;
-            let (node, end) = match ends.doubt.is_none().then(|| client.read_index(shard, DEADLINE)) {
-                Some(Ok(confirmed)) => confirmed,
-                failed => {
-                    let error = failed.and_then(Result::err);
-                    ends.doubt = ends.doubt.or(error.map(|it| format!("no leader of shard {shard} answers: {it}")));
-                    self.ask_any(|client, node| Ok((node, client.status(node, shard, DEADLINE)?.commit)))?
-                }
-            };
-            if !self.client()?.await_whole_founding(node, DEADLINE) {
-                return Err(format!("node {node} has had no leader since its restore; start its peers").into());
-            }
-            if let Some(found) = self.client()?.founding(node).map(|founding| founding.to_string())
-                && *summary.founding.get_or_insert_with(|| found.clone()) != found
-            {
-                return Err(StepFailure::OtherCluster(format!("the name now belongs to founding {found}")));
-            }
-            let copied = summary.last.get(shard.0 as usize).copied().unwrap_or(0);
-            if end.0 < copied && ends.doubt.is_none() {
-                let what = format!("it has entry {copied} of shard {shard}, which ends with entry {end}");
-                return Err(StepFailure::OtherCluster(what));
-            }
-            ends.last.push(end.0.max(copied));
-        }
-        if ![0, ends.last.len()].contains(&summary.last.len()) {
-            return Err(StepFailure::OtherCluster(format!("it has {} shards", summary.last.len())));
-        }
-        Ok(ends)
     }
 
     /// Copies entries of all shards in turn, and notes them and their charters in the summary. Returns the failure at
@@ -210,6 +234,7 @@ impl StepCopier {
         }
         summary.last.clone_from(&step.last);
         self.lengths.clone_from(&step.lengths);
+        self.moved.extend((0..before.len()).filter(|at| summary.last[*at] > before[*at]));
         // A base must follow the entries that have let the log drop others. The confirmed ends include them.
         if ends.doubt.is_none() && !ends.are_after(&summary.last) {
             for (_, base) in self.bases.values_mut().filter(|(_, base)| !base.is_empty()) {

@@ -54,7 +54,7 @@ fn write_logs(config: &Config, store: StoreId, may_format: bool) -> Result<(), S
     let claims = ClaimedDevices::claim_again(config, may_format, store);
     let devices = claims.and_then(|claims| claims.open(config, store)).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        write_log(config, lane, &devices, |_| {
+        write_log(config, lane, &devices, None, |_| {
             Ok(ShardCopy { before: EntryId::default(), state: Vec::new(), pieces: std::iter::empty() })
         })?;
     }

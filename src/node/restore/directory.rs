@@ -14,7 +14,8 @@ use crate::limits::LANES_MAX;
 use crate::node::error::StartError;
 use crate::node::store::empty::{self, RESTORING};
 use crate::node::store::identity::{self, COMPLETE};
-use crate::node::store::{charters, closing, doubts, founding, journal, migration, original};
+use crate::node::store::notes::BackupNote;
+use crate::node::store::{backups, charters, closing, doubts, founding, journal, migration, original};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, StoreId};
@@ -77,7 +78,8 @@ impl RestoredDirectory {
         let files =
             [founding::WAITING_FILE, COMPLETE, founding::FILE, founding::RESTORED_FILE, charters::RESTORED_FILE]
                 .map(|name| self.path.join(name));
-        let of_runs = [journal::INCARNATION_FILE, original::FILE].map(|name| self.path.join(name));
+        let of_runs = [journal::INCARNATION_FILE, original::FILE, backups::FILE, BackupNote::BORROWED.0]
+            .map(|name| self.path.join(name));
         let lanes = (0..LANES_MAX).map(LaneId);
         let marks = lanes.clone().flat_map(|lane| [closing::file, doubts::file].map(|of| of(&self.path, lane)));
         let journals = lanes.flat_map(|lane| journal::files(&self.path, lane));

@@ -205,7 +205,7 @@ fn write_logs(config: &Config, devices: &LogDevices) -> Result<(), String> {
     let mut state = Vec::new();
     base.encode(&mut state);
     for lane in (0..config.lanes).map(LaneId) {
-        write_log(config, lane, devices, |shard| {
+        write_log(config, lane, devices, None, |shard| {
             let before = if shard == REGISTRY_SHARD { IMPORTED } else { EntryId::default() };
             Ok(ShardCopy { before, state: state.clone(), pieces: std::iter::empty() })
         })?;

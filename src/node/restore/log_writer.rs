@@ -14,15 +14,17 @@ use crate::os::reactor::{Reactor, ReactorKind};
 use crate::types::{LaneId, Members, ShardId};
 use crate::watermark::REGISTRY_SHARD;
 
-/// Writes the shards that `open` returns into the log of a lane.
+/// Writes the shards that `open` returns into the log of a lane. `borrowed` replaces its number of segments.
 pub(super) fn write_log<P: Iterator<Item = Result<Vec<u8>, String>>>(
     config: &Config,
     lane: LaneId,
     devices: &LogDevices,
+    borrowed: Option<u64>,
     open: impl Fn(ShardId) -> Result<ShardCopy<P>, String>,
 ) -> Result<(), RestoreFailure> {
     let failed = |error: &dyn std::fmt::Display| format!("lane {lane}: {error}");
     let (location, segments_max) = devices.locate_log(config, lane);
+    let segments_max = borrowed.unwrap_or(segments_max);
     let reactor = Reactor::new(ReactorKind::Epoll).map_err(|error| failed(&error))?;
     let pool = BufferPool::new(config.memory.buffers());
     let options = DiskOptions { location, segment_bytes: config.log.segment_bytes() };

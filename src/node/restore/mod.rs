@@ -5,7 +5,7 @@ mod directory;
 mod import;
 mod log_writer;
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -13,6 +13,7 @@ use self::directory::{RestoredDirectory, UNFINISHED_CHECKPOINT, check_founder, c
 use self::log_writer::{rehearse_log, write_log};
 use super::Node;
 use super::store::devices::ClaimedDevices;
+use super::store::notes::BackupNote;
 use super::store::purposes::derive_purpose;
 use crate::backup::series::BackupSeries;
 use crate::backup::{Backup, BackupError, BackupImage, Moment};
@@ -61,7 +62,8 @@ impl Node {
 pub struct RestorePlan {
     /// The content of the moment.
     pub image: BackupImage,
-    /// A `log.capacity_mib` that is enough. A smaller one may do if the backup has released entries.
+    /// A `log.capacity_mib` that is enough. A smaller one may do if the backup has released entries. An engine's
+    /// transactions count only on a raw device, because a log in files grows for them until the engine has saved.
     pub enough_mib: u64,
     /// Sentences on the preparations that the node still lacks for a restore.
     pub obstacles: Vec<String>,
@@ -113,7 +115,7 @@ impl RestorePlan {
         let checks = [check_name(&image.backup, config), check_vacant(config).map_err(describe_refusal)];
         let obstacles = checks.into_iter().filter_map(Result::err).collect();
         Ok(RestorePlan {
-            enough_mib: capacity_mib(&image.backup, config),
+            enough_mib: capacity_mib(&image.backup, config, |shard| !is_borrowed(&image, config, shard)),
             image,
             obstacles,
             config: config.clone(),
@@ -151,27 +153,47 @@ impl RestorePlan {
             image.check_losses()?;
         }
         let restored = RestoredDirectory::begin(config).map_err(describe_refusal)?;
-        fill(self, restored.store, may_format).inspect_err(|_| restored.abandon())?;
+        fill(self, restored.store, may_format)
+            .inspect_err(|_| restored.abandon())
+            .map_err(|it| image.explain(it.into()))?;
         Ok(restored.finish(config, image.backup.checksum()).map_err(|error| error.to_string())?)
     }
 }
 
-/// Returns the manifest of a single backup, or the first readable manifest of a series.
+/// Returns the manifest of a single backup, or the first readable manifest of a series with one line.
 fn first_manifest(directory: &Path) -> Result<Option<Backup>, String> {
-    let Some(series) = BackupSeries::find(directory) else { return Backup::load(directory).map(Some) };
-    Ok(series.fulls()?.into_iter().find_map(|full| Backup::load(&series.full_path(full)).ok()))
+    match &BackupSeries::lines(directory)?[..] {
+        [] => Backup::load(directory).map(Some),
+        [series] => Ok(series.fulls()?.into_iter().find_map(|full| Backup::load(&series.full_path(full)).ok())),
+        _ => Ok(None),
+    }
 }
 
 /// The room that even an empty shard takes for its votes, its members and its first entries.
 const SHARD_BYTES: u64 = 1 << 10;
 
 /// Returns the length of the longest lane, plus a quarter and a segment. The addition covers the indexes, the unused
-/// ends of the segments, and the room for votes.
-fn capacity_mib(backup: &Backup, config: &Config) -> u64 {
-    let bytes_of = |shard: ShardId| SHARD_BYTES + backup.shard.get(shard.0 as usize).map_or(0, |content| content.bytes);
+/// ends of the segments, and the room for votes. Only the entries of the shards that `counts` accepts count.
+fn capacity_mib(backup: &Backup, config: &Config, counts: impl Fn(ShardId) -> bool) -> u64 {
+    let content_of = |shard: ShardId| backup.shard.get(shard.0 as usize).filter(|_| counts(shard));
+    let bytes_of = |shard: ShardId| SHARD_BYTES + content_of(shard).map_or(0, |content| content.bytes);
     let lanes = (0..config.lanes).map(|lane| config.shards_of(LaneId(lane)).map(bytes_of).sum::<u64>());
     let longest_bytes = lanes.max().unwrap_or(0);
     ((longest_bytes + longest_bytes / 4).div_ceil(config.log.segment_bytes()).max(1) + 1) * config.log.segment_mib
+}
+
+/// Returns whether the log may exceed its capacity for a shard's entries.
+fn is_borrowed(image: &BackupImage, config: &Config, shard: ShardId) -> bool {
+    config.log.device.0.is_empty() && image.awaits_checkpoint(shard)
+}
+
+/// Returns the number of segments that the logs may have until the engine has saved, if their capacity is too small.
+fn borrowed_segments(image: &BackupImage, config: &Config) -> Option<u64> {
+    let segments =
+        |counts: &dyn Fn(ShardId) -> bool| capacity_mib(&image.backup, config, counts) / config.log.segment_mib;
+    let own = config.log.segments_max().filter(|own| *own < segments(&|_| true))?;
+    let borrows = |shard| is_borrowed(image, config, shard);
+    (0..config.shards).map(ShardId).any(borrows).then(|| own + segments(&borrows))
 }
 
 /// Refuses more shards after Kafka's catalog, which the gateway looks for only in the last shard. Refuses to reserve a
@@ -230,10 +252,13 @@ fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<(), Stri
     if may_format && !claims.are_blank() {
         check_overwrite(plan, &claims, raise).map_err(|what| format!("no device was changed, because {what}"))?;
     }
-    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(&checkpoint, config))?;
+    image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(image, &checkpoint, config))?;
+    let borrowed = borrowed_segments(image, config);
+    let noted = borrowed.map_or(Ok(()), |segments| BackupNote::BORROWED.write(config, segments));
+    noted.map_err(|error| format!("cannot write to {}: {error}", config.data_dir.display()))?;
     let devices = claims.open(config, store).map_err(|error| error.to_string())?;
     for lane in (0..config.lanes).map(LaneId) {
-        let written = write_log(config, lane, &devices, |shard| Ok(open_raised(image, shard, raise)));
+        let written = write_log(config, lane, &devices, borrowed, |shard| Ok(open_raised(image, shard, raise)));
         written.map_err(|failure| describe_failure(plan, failure))?;
     }
     super::store::charters::write_restored(config, &image.charters())
@@ -311,18 +336,17 @@ fn check_config(backup: &Backup, config: &Config) -> Result<(), String> {
 }
 
 /// Gives the checkpoint to the new cluster.
-fn restore_checkpoint(from: &Path, config: &Config) -> Result<(), String> {
+fn restore_checkpoint(image: &BackupImage, from: &Path, config: &Config) -> Result<(), String> {
+    let (manifest, paths) = image.checkpoint_files(from)?;
     let store = CheckpointStore::new(config.checkpoints());
     let to = store.directory().join(UNFINISHED_CHECKPOINT);
     let copy = || {
         store.create()?;
         checkpoint::create_private(&to)?;
-        let text = fs::read_to_string(from.join(checkpoint::MANIFEST))?;
-        let manifest = checkpoint::Manifest::decode(&text).map_err(io::Error::other)?;
-        for file in &manifest.files {
+        for (file, path) in manifest.files.iter().zip(paths) {
             // `fs::copy` would keep the backup's mode, and an engine may run as another user than its node.
             let mut copy = File::create(to.join(&file.name))?;
-            io::copy(&mut File::open(from.join(&file.name))?, &mut copy)?;
+            io::copy(&mut File::open(path)?, &mut copy)?;
             copy.sync_all()?;
         }
         let manifest = checkpoint::Manifest { cluster: config.cluster_id(), author: None, ..manifest };

@@ -10,6 +10,7 @@
 //! data_dir/history.toml    the founding and the level, and the newest run of each peer: see `founding.rs`
 //! data_dir/waiting         empty; exists until a node that began without data has joined a founding: see `empty.rs`
 //! data_dir/takeover        empty; exists once an engine of the cluster has held a lease
+//! data_dir/backups         the continuous backups that the node knows: see `backups.rs`
 //! data_dir/hold-*          empty; keep the node at the level of the last release: see `holds.rs`
 //! data_dir/lane-0000/      the segments of a lane's log, unless it lies on a block device
 //! data_dir/closed-0000     how far a lane's log has reached: see `closing.rs`
@@ -92,6 +93,8 @@ pub(crate) struct SharedPeerRecords {
     pub(crate) has_refused_engine: Arc<AtomicCell<bool>>,
     /// Number of this node's lanes that have lost their log.
     pub(crate) lost_logs: Arc<AtomicU64>,
+    /// Whether the last node on this directory had an earlier release.
+    pub(crate) is_upgraded: bool,
 }
 
 impl SharedPeerRecords {
@@ -194,6 +197,7 @@ impl DataDir {
         DataDir::check(config)?;
         empty::create(config)?;
         let lock = lock(&path)?;
+        let is_upgraded = super::founding::awaits_upgrade(&path);
         // Checked again under the lock, because another node may have formatted it meanwhile.
         let (store, mut peers) = match read_identity(&path)? {
             Some(found) => {
@@ -223,8 +227,12 @@ impl DataDir {
         let original = original::OriginalFile::check(&path, config.lanes)?;
         let number = increment_incarnation(&path, 1)?;
         let incarnation = Incarnation { number, run: random_u64() };
-        let peers =
-            SharedPeerRecords { records: Arc::new(Mutex::new(peers)), founding, ..SharedPeerRecords::default() };
+        let peers = SharedPeerRecords {
+            records: Arc::new(Mutex::new(peers)),
+            founding,
+            is_upgraded,
+            ..SharedPeerRecords::default()
+        };
         Ok(DataDir {
             path,
             store,

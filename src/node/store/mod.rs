@@ -1,5 +1,6 @@
 //! A node's data directory and block devices: their owner, their history, and checks of their contents.
 
+pub(super) mod backups;
 pub(super) mod bundles;
 pub(super) mod charters;
 pub(super) mod closing;

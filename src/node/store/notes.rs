@@ -1,4 +1,4 @@
-//! Numbers that a node leaves in its data directory for a following backup, which may not run at the time.
+//! Numbers in a data directory: from a node for a following backup, which may not run at the time, or from a restore.
 
 use std::{fs, io};
 
@@ -7,11 +7,13 @@ use crate::os::durable_file;
 
 /// The name of a file with one number.
 #[derive(Clone, Copy)]
-pub(crate) struct BackupNote(&'static str);
+pub(crate) struct BackupNote(pub(crate) &'static str);
 
 impl BackupNote {
     /// The capacity of a log on a block device, in MiB. The backup has no right to open the device.
     pub(crate) const CAPACITY: BackupNote = BackupNote("capacity");
+    /// The number of segments that a restored log may have until its engine has saved.
+    pub(crate) const BORROWED: BackupNote = BackupNote("borrowed");
     /// A random id of the last resync.
     pub(crate) const RESYNC: BackupNote = BackupNote("resync");
 

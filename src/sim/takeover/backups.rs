@@ -16,8 +16,8 @@ use crate::sim::plan::{Bounds, Fault, Plan};
 use crate::sim::simulator::Simulator;
 use crate::types::random::Random;
 use crate::types::{EntryId, FoundingId, Index, ShardId, Stamp, Timestamp};
-use crate::watermark::StreamBase;
 use crate::watermark::cut::{CopiedBase, CutOrigin, ShardCut, StreamCut};
+use crate::watermark::{ControlRecord, StreamBase};
 use crate::wire::client::{Reply, Request, decode_replies};
 
 /// The plain clients do not run, so the backup takes the place of the first.
@@ -79,6 +79,17 @@ impl CopiedCluster {
         let pieces = self.shards.iter().rev().flat_map(|copy| &copy.pieces);
         pieces.flat_map(|piece| record::records(piece).flatten()).for_each(|entry| cut.apply(&entry));
         cut
+    }
+
+    /// Returns the highest stamp of a record, whether that is safe or dead.
+    fn highest_record(&self) -> Stamp {
+        let pieces = self.shards.iter().flat_map(|copy| &copy.pieces);
+        let headers = pieces.flat_map(|piece| record::records(piece).flatten()).map(|entry| entry.header);
+        let stamps = headers.filter_map(|header| match ControlRecord::decode(&header) {
+            Ok(Some(ControlRecord::Data(stamp))) => Some(stamp),
+            _ => None,
+        });
+        stamps.max().unwrap_or_default()
     }
 }
 
@@ -197,7 +208,12 @@ impl BackupRun {
             4 if !stamps.is_empty() => Some(*self.random.pick(&[*stamps.start(), *stamps.end()])),
             _ => None,
         };
-        let cuts = backup.cut(&origin, through).finish().map_err(|error| error.to_string())?;
+        let cut = backup.cut(&origin, through);
+        let next = history.iter().find(|stamp| Some(**stamp) > through);
+        if cut.has_next_transaction() && next.is_some_and(|next| *next > backup.highest_record()) {
+            return Err(format!("a dead record passes for the transaction after {through:?}"));
+        }
+        let cuts = cut.finish().map_err(|error| error.to_string())?;
         for (copy, ShardCut { state, last, added }) in backup.shards.iter_mut().zip(cuts) {
             copy.pieces.truncate(last.map_or(usize::MAX, |last| (last.0 - copy.before.index.0) as usize));
             copy.pieces.extend((!added.is_empty()).then_some(added));

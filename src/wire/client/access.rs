@@ -1,6 +1,6 @@
 //! The requests that each client may make.
 
-use super::{CharterChange, Request, StreamRequest, SubmitRequest};
+use super::{BackupChange, CharterChange, Request, StreamRequest, SubmitRequest};
 use crate::types::{Access, ShardId};
 
 impl Request<'_> {
@@ -19,6 +19,7 @@ impl Request<'_> {
             | Request::Transfer { shard, .. }
             | Request::Release { shard, .. } => operates || writes(shard),
             Request::Stream { shard, .. } | Request::Idle { shard, .. } => writes(shard),
+            Request::Backups { change, .. } => operates || change == BackupChange::List,
             Request::SetMembers { .. }
             | Request::GuardedChange { .. }
             | Request::Change { change: Some(_), .. }

@@ -127,6 +127,10 @@ pub(crate) enum Symptom {
     Outrun = 13,
     /// The log has dropped entries by a mark that the engine's tables do not reach.
     TablesMissing = 14,
+    /// The shard is shard 0, and the node knows a continuous backup.
+    KnowsBackups = 15,
+    /// A backup of the last release is connected, and keeps the node at the level of that release.
+    HasEarlierBackup = 51,
 }
 
 impl From<SaveProblem> for Symptom {
@@ -198,6 +202,9 @@ pub(crate) struct HealthReport {
     pub(crate) level: u64,
     /// The possible loss at which the node has stopped the shard.
     pub(crate) loss: LossReport,
+    /// With [`Symptom::KnowsBackups`]: the nodes beside which a backup has stopped reporting, or lags.
+    pub(crate) silent_backups: NodeSet,
+    pub(crate) lagging_backups: NodeSet,
 }
 
 impl HealthReport {

@@ -10,10 +10,12 @@
 //!                              since wire version 5), 30 open writer, 31 numbered (see `writer.rs`), 32 declare,
 //!                              33 registry, 34 dropped records, 35 checkpoint, 36 guarded change,
 //!                              37 resync (see `resync.rs`), 38 engine's figures, 39 chain, 40 charter (all since
-//!                              version 7), 41 accept loss (only to a node that reports one; see `loss.rs`)
+//!                              version 7), 41 accept loss (only to a node that reports one; see `loss.rs`),
+//!                              42 backups (see `backups.rs`)
 //!          1 flag         u8   1: acks: 0 none, 1 leader, 2 quorum; 2: wait;
 //!                              6: 1 register, 2 advance, 3 end of stream, 4 end of epoch, 5 cut epoch;
-//!                              40: 0 claim, 1 keep, 2 drop the oldest, 3 give up; else 0
+//!                              40: 0 claim, 1 keep, 2 drop the oldest, 3 give up;
+//!                              42: 0 list, 1 report, 2 retire; else 0
 //!          2 reserved     u16  0
 //!          4 shard        u32
 //!          8 request      u64
@@ -24,7 +26,8 @@
 //!                              register: the stream; 32: the number of streams
 //!         44 payload_crc  u32  1: CRC32C of the bytes in the body
 //!         48 more_bytes   u32  1: of the same record, in later submits
-//!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message; 25: of the report
+//!         52 body_bytes   u32  1: of the payload, in the body; 22: of the message; 25: of the report;
+//!                              42: of the backup
 //!         56 term         u64  1: since wire version 2: only a leader of this term accepts the record; 0: any
 //!                              24: only a later term is reported
 //!
@@ -61,6 +64,7 @@
 
 mod access;
 mod addresses;
+mod backups;
 mod busy;
 mod charter;
 mod facts;
@@ -84,6 +88,8 @@ mod writer;
 
 pub(crate) use self::addresses::UNMATCHED_REQUEST;
 pub use self::addresses::{decode_addresses, encode_addresses};
+pub use self::backups::BackupChange;
+pub(crate) use self::backups::BackupRow;
 pub use self::busy::BusyReason;
 pub use self::charter::CharterChange;
 pub(crate) use self::facts::NodeFacts;
@@ -216,6 +222,8 @@ pub enum Request<'a> {
     /// Lets the shard go on after the possible loss that this node reports under this name. The answer is `Accepted`,
     /// or `Invalid` if the node reports no such loss.
     AcceptLoss { request: u64, shard: ShardId, name: u64 },
+    /// Lists, reports or retires continuous backups, as `backups.rs` documents.
+    Backups { request: u64, shard: ShardId, change: BackupChange, backup: SharedBytes<'a> },
 }
 
 /// Result of a submit, or of a request that has no other reply.
@@ -327,6 +335,7 @@ const FIGURES: u8 = 38;
 const CHAIN: u8 = 39;
 const CHARTER: u8 = 40;
 const ACCEPT_LOSS: u8 = 41;
+const BACKUPS: u8 = 42;
 
 impl Request<'_> {
     /// Returns the request's row. The payload is the row's body.
@@ -403,6 +412,7 @@ impl Request<'_> {
             Request::AcceptLoss { request, shard, name } => {
                 RequestRow { session: name, ..plain(ACCEPT_LOSS, request, shard) }
             }
+            Request::Backups { request, shard, change, .. } => change.row(request, shard),
             Request::Confirm { request, shard, token } => {
                 RequestRow { position: token, ..plain(CONFIRM, request, shard) }
             }
@@ -423,7 +433,7 @@ pub fn decode_request<'a>(row: &[u8; 64], body: SharedBytes<'a>) -> Result<Reque
     let found = decode_request_row(row, whole)?;
     let has_body =
         matches!(found, Request::Submit(_) | Request::Shrink(_) | Request::Numbered(_) | Request::Relay { .. });
-    let has_body = has_body || matches!(found, Request::Lease { .. });
+    let has_body = has_body || matches!(found, Request::Lease { .. } | Request::Backups { .. });
     if body.is_empty() || has_body { Ok(found) } else { Err(DecodeError::Truncated) }
 }
 
@@ -504,6 +514,7 @@ fn decode_request_row<'a>(
         CHAIN => Request::Chain { request, shard },
         CHARTER => Request::Charter { request, shard, change: CharterChange::from_row(&row)? },
         ACCEPT_LOSS => Request::AcceptLoss { request, shard, name: row.session },
+        BACKUPS => backups::backups_from_row(&row, shard, next_bytes)?,
         CONFIRM => Request::Confirm { request, shard, token: check_position("token", row.position)? },
         _ => return Err(DecodeError::Field("request kind")),
     };

@@ -58,11 +58,12 @@ fn full_backup_of_another_founding_is_left_out() {
         fs::remove_dir_all(&lost.config(NODE).data_dir).unwrap();
         series
     });
-    copy_series(&old.join("full-0000000002"), &new.join("full-0000000003"));
+    let numbered = |number| PathBuf::from(fulls(&new)[0].to_str().unwrap().replace("full-0000000002", number));
+    copy_series(&fulls(&old)[0], &numbered("full-0000000003"));
     assert_eq!(on(&restore(&new, ""), 0, "read"), "new\nlater\n");
     assert_eq!(plimsoll(0, &format!("read --from 2 --backup {}", new.display())), "new\nlater\n");
     assert!(plimsoll(1, &format!("backup --verify {}", new.display())).contains("of another backup"));
-    fs::rename(new.join("full-0000000003"), new.join("full-0000009999")).unwrap();
+    fs::rename(numbered("full-0000000003"), numbered("full-0000009999")).unwrap();
     assert!(BackupImage::open(&new, None).unwrap().falls_short);
 }
 
@@ -134,10 +135,15 @@ fn clock_that_is_set_back_between_distant_steps_is_noticed() {
         let times = format!("{}000\nfollowed_ms = {followed}000", seconds[at]);
         edit_step(&series, at + 2, &[("previous_ms", previous), ("time_ms", times)]);
     }
-    for (asked, code) in [(23, 0), (32, 2), (36, 0), (45, 2)] {
+    for (asked, code) in [(23, 2), (32, 2), (36, 0), (38, 0), (45, 2)] {
         on(&new, code, &format!("restore {} --dry-run --through 1970-01-01T00:00:{asked}Z", series.display()));
     }
-    assert_eq!(plimsoll(0, &format!("backup --moments {}", series.display())).matches("EXCEPT").count(), 2);
+    let listed = plimsoll(0, &format!("backup --moments {}", series.display()));
+    let skipped = "EXCEPT: the backup has no times from 1970-01-01T00:00:42.001Z to 1970-01-01T00:00:50.000Z";
+    assert!(
+        listed.matches("EXCEPT: the backup's clock was set back").count() == 1 && listed.contains(skipped),
+        "{listed}"
+    );
 }
 
 #[test]

@@ -42,6 +42,7 @@ mod reads;
 mod repairs;
 mod saves;
 mod succession;
+mod tables;
 mod transactions;
 mod users;
 mod wrong_transactions;

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::fixture::{Digest, Member, assert_equal_tables, commit, leader};
 use super::{LONG_BYTES, small};
 use crate::loop_device::LoopDevice;
-use crate::series::{await_moments, command, copy_series, follow, messages, plimsoll};
+use crate::series::{await_moments, command, copy_series, follow, fulls, messages, plimsoll};
 use crate::support::{KillOnDrop, temp_dir, wait_for};
 use crate::*;
 
@@ -59,7 +59,7 @@ fn assert_serves(cluster: &Cluster, expected: Digest) {
 
 /// Restores a node of a new cluster from each copy.
 fn restored(copies: &[&Path], arguments: &str) -> Cluster {
-    let cluster = with_streams("moment", ClusterOptions { capacity_mib: 128, ..small(copies.len() as u32, 2) });
+    let cluster = with_streams("moment", small(copies.len() as u32, 2));
     let command = |copy: &Path| {
         format!("restore {} --config {} {arguments}", copy.display(), cluster.config_path(NODE).display())
     };
@@ -121,9 +121,7 @@ fn series_outlasts_its_node_and_all_copies_agree_on_a_stamp() {
     members.push(Member::start(&lost, 1, |_| ()));
     commit_noted(&members, &mut history, 0, 10, 10);
     let _follower = follow(&lost, &series, "");
-    let names = || fs::read_dir(&series).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    let fulls = || names().filter(|name| name.starts_with("full-")).count();
-    while fulls() < 2 {
+    while fulls(&series).len() < 2 {
         commit_noted(&members, &mut history, 1, 15, LONG_BYTES);
         await_stamp(&series, history.last().unwrap().0);
     }
@@ -274,7 +272,7 @@ fn stamp_outlasts_the_full_backup_that_it_belongs_to() {
     commit_noted(&members, &mut history, 0, 5, 10);
     let follower = follow(&lost, &series, "--window 1s");
     wait_for("the first moment", || messages(&series).contains("can restore"));
-    wait_for("the window", || !series.join("full-0000000002").exists());
+    wait_for("the window", || fulls(&series).iter().all(|full| !full.to_str().unwrap().contains("full-0000000002")));
     drop(follower);
     assert_serves(&restored(&[&series], &format!("--through {}", history[4].0)), history[4].1);
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use plimsoll::config::LinkKind;
 use plimsoll::local::{Cluster, ClusterOptions, relax_timeouts};
@@ -14,9 +15,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::engines::{ReleaseEngine, lines_after};
-use crate::fixture::output_of;
+use crate::fixture::{output_of, terminate};
 use crate::ledger::Ledger;
-use crate::support::{PATIENCE, wait_for, wait_for_some};
+use crate::support::{KillOnDrop, PATIENCE, wait_for, wait_for_some};
 use crate::teller::Teller;
 use crate::{RELEASE_VERSION, cluster, earlier, today};
 
@@ -96,6 +97,41 @@ fn restart(cluster: &mut Cluster, node: NodeId, program: &Path) {
 
 fn small(tune: fn(&mut Config)) -> ClusterOptions {
     ClusterOptions { segment_mib: 8, chunks: 8, links: vec![LinkKind::Tcp], tune, ..ClusterOptions::default() }
+}
+
+#[test]
+fn backup_of_the_release_keeps_its_level_and_is_continued() {
+    let with_streams: fn(&mut Config) = |config| {
+        relax_timeouts(config);
+        config.engine.streams = true;
+    };
+    for tune in [relax_timeouts, with_streams] {
+        let mut cluster = cluster(&earlier(), &small(tune));
+        cluster.start_all().unwrap();
+        cluster.await_leaders().unwrap();
+        let output = cluster.directory().join("follow.log");
+        let follow = |program: &Path, cluster: &Cluster| {
+            let mut follow = command_on(program, cluster, NodeId(1), "backup series --follow --every 100ms");
+            KillOnDrop(follow.stderr(fs::File::create(&output).unwrap()).spawn().unwrap())
+        };
+        let mut follower = follow(&earlier(), &cluster);
+        wait_for("a moment", || fs::read_to_string(&output).unwrap().contains("can restore"));
+        for node in cluster.ids() {
+            restart(&mut cluster, node, today());
+            cluster.await_leaders().unwrap();
+        }
+        // An upgraded node waits three seconds for any backup.
+        let upgraded_at = Instant::now();
+        wait_for("the end of that wait", || upgraded_at.elapsed().as_secs() >= 5);
+        await_text(&cluster, "status", "until no backup of that release reads from");
+        assert_old_level(&cluster);
+        assert_eq!(terminate(&mut follower), Some(0));
+        await_new_level(&cluster);
+        let mut follower = follow(today(), &cluster);
+        await_text(&cluster, "status", "series beside node 1");
+        assert_eq!(terminate(&mut follower), Some(0));
+        output_of(Command::new(today()).args(["backup", "--verify"]).arg(cluster.directory().join("series")));
+    }
 }
 
 #[test]

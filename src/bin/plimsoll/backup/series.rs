@@ -1,4 +1,4 @@
-//! `plimsoll backup --follow` and `--moments`.
+//! `plimsoll backup --follow`, `--retire` and `--moments`.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -7,19 +7,25 @@ use std::time::Duration;
 
 use clap::Args;
 use plimsoll::backup::{self, BackupError, BackupImage, Moment, MomentRange};
+use plimsoll::client::Client;
+use plimsoll::client::overview::Overview;
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt, print_line};
 use plimsoll::node::Config;
 use plimsoll::node::follow::{self, FollowOptions};
+use plimsoll::types::NodeId;
 use serde_json::json;
 
 use super::progress::with_progress;
-use crate::common::print_error;
+use crate::common::{counted, print_error};
 
 #[derive(Args, Debug)]
 pub(super) struct FollowArguments {
     /// Keep the backup current until interrupted. The directory may hold the files of an earlier run
     #[arg(long, conflicts_with_all = ["from", "committed_only", "verify", "moments"])]
     pub(super) follow: bool,
+    /// Begin in an empty directory, although the cluster knows a continuous backup
+    #[arg(long, requires = "follow")]
+    new: bool,
     /// Delete the files that only moments older than this need, as in 7d [default: delete nothing]
     #[arg(long, value_name = "TIME", requires = "follow", value_parser = parse_window)]
     window: Option<Duration>,
@@ -29,6 +35,12 @@ pub(super) struct FollowArguments {
     /// Serve the lag as /metrics at this address, as in 127.0.0.1:9465
     #[arg(long, value_name = "ADDRESS", requires = "follow")]
     metrics: Option<SocketAddr>,
+    /// Let the cluster forget the continuous backup in the directory, so that `status` no longer misses it
+    #[arg(long, conflicts_with_all = ["from", "committed_only", "verify", "moments", "follow"])]
+    pub(super) retire: bool,
+    /// Node beside which the retired backup ran [default: the node of the configuration]
+    #[arg(long, value_name = "ID", requires = "retire")]
+    node: Option<u32>,
 }
 
 fn parse_time(text: &str) -> Result<Duration, &'static str> {
@@ -63,6 +75,7 @@ pub(super) fn follow(
     options.period = arguments.every.unwrap_or(options.period);
     options.window = arguments.window;
     options.metrics = arguments.metrics;
+    options.is_new = arguments.new;
     match follow::follow(config, &options, directory, || interrupt.is_set()) {
         Err(behind @ BackupError::Behind(_)) => {
             print_error(&behind.to_string());
@@ -70,6 +83,38 @@ pub(super) fn follow(
         }
         result => result.map(|()| CommandResult::Passed).map_err(CommandError::new),
     }
+}
+
+/// Lets every node forget a backup. Changes no file of the backup.
+pub(super) fn retire(
+    arguments: &FollowArguments,
+    config: &Config,
+    directory: &Path,
+) -> Result<CommandResult, CommandError> {
+    let beside = NodeId(arguments.node.unwrap_or(config.node));
+    let options = config.client_options();
+    let deadline = options.deadline;
+    let mut client = Client::connect(options)?;
+    let before = Overview::collect(&mut client, 0..1, deadline);
+    let known = before.backups();
+    let mut result = CommandResult::Passed;
+    let mut count = 0;
+    for node in before.nodes.iter().filter(|node| !known.is_empty() || !node.answers()).map(|node| node.node) {
+        match client.retire_backup(node, beside, directory, deadline) {
+            Ok(has_known) => count += usize::from(has_known),
+            Err(error) => {
+                print_error(&format!("node {node} may still know the backup: {error}; run this again later"));
+                result = CommandResult::Failed;
+            }
+        }
+    }
+    let named = format!("continuous backup in {} beside node {beside}", directory.display());
+    if count > 0 {
+        print_line(&format!("the {named} is retired on {}", counted(count as u64, "node", "nodes")));
+    } else if matches!(result, CommandResult::Passed) {
+        return Err(CommandError(format!("the cluster knows no {named}; `plimsoll status` lists its backups")));
+    }
+    Ok(result)
 }
 
 /// Returns the first and the last time of a range, and its first and last stamp.

@@ -12,7 +12,7 @@ use crate::client::options::RETRY_PAUSE;
 use crate::client::requests::{Response, unexpected_response};
 use crate::client::{Client, ClientError};
 use crate::types::{LaneId, NodeId, ShardId};
-use crate::wire::client::{HealthReport, Request, ShardStatus, Symptom};
+use crate::wire::client::{BackupChange, BackupRow, HealthReport, Request, ShardStatus, Symptom};
 use crate::wire::engine::{EngineDetails, padded};
 
 /// Maximum number of unanswered requests at one lane. It bounds the lane's work for an overview in each turn.
@@ -27,6 +27,7 @@ pub(super) struct LaneInquiry {
     pub(super) reports: BTreeMap<ShardId, HealthReport>,
     pub(super) latencies: LaneLatencies,
     pub(super) details: Option<EngineDetails>,
+    pub(super) backups: Vec<BackupRow>,
     /// The reason why answers are missing.
     pub(super) error: Option<ClientError>,
     /// Whether the node's machine has refused the connection. Any other error may be a fault of this client.
@@ -46,6 +47,7 @@ enum InquiryTopic {
     Status,
     Latencies,
     Figures,
+    Backups,
 }
 
 /// Asks every member but the `skipped` nodes about these shards. Returns the inquiries by member, and then by lane. A
@@ -147,6 +149,10 @@ impl LaneInquiry {
                 InquiryTopic::Health => Request::Health { request, shard },
                 InquiryTopic::Latencies => Request::Latencies { request, shard },
                 InquiryTopic::Figures => Request::Figures { request, shard },
+                InquiryTopic::Backups => {
+                    let backup = [0; size_of::<BackupRow>()].as_slice().into();
+                    Request::Backups { request, shard, change: BackupChange::List, backup }
+                }
             });
             self.unanswered.push_back((id, topic, shard));
         }
@@ -163,6 +169,10 @@ impl LaneInquiry {
                 let report = HealthReport::decode(&body.bytes).map_err(|error| ClientError::malformed(node, error))?;
                 self.reports.insert(shard, report);
                 self.unasked.extend(report.has(Symptom::HasTakeover).then_some((InquiryTopic::Figures, shard)));
+                self.unasked.extend(report.has(Symptom::KnowsBackups).then_some((InquiryTopic::Backups, shard)));
+            }
+            (InquiryTopic::Backups, Response::Records(body)) => {
+                self.backups = BackupRow::decode_all(&body.bytes).unwrap_or_default();
             }
             (InquiryTopic::Figures, Response::Records(body)) => self.details = Some(padded(body.bytes[..].into())),
             (InquiryTopic::Latencies, Response::Latencies(stages)) => self.latencies = stages.into_iter().collect(),

@@ -155,6 +155,9 @@ impl Overview {
                     Problem::Awaited => id.map(|awaited| self.describe_wait(awaited)),
                     Problem::CertificateExpires => node.map(NodeOverview::describe_expiry),
                     Problem::NoEngine => Some(self.apply_failure().map_or(general, ApplyFailure::describe)),
+                    Problem::BackupSilent | Problem::BackupLags => {
+                        id.and_then(|node| self.describe_backups(problem, node)).or(Some(general))
+                    }
                     _ => Some(general),
                 };
                 lines.extend(line.map(|line| (kind, id, line)));

@@ -1,5 +1,6 @@
 //! [`Overview`]: the state of a whole cluster, as operators see it.
 
+mod backups;
 mod engines;
 mod inquiry;
 mod judge;
@@ -18,7 +19,7 @@ use crate::client::{Client, ClientError, PossibleLoss, ShardCharter};
 use crate::health::Verdict;
 use crate::raft::Role;
 use crate::types::{FoundingId, Histogram, Index, NodeId, NodeSet, ShardId};
-use crate::wire::client::{HealthReport, RecordStage, ShardStatus};
+use crate::wire::client::{BackupRow, HealthReport, RecordStage, ShardStatus};
 use crate::wire::engine::EngineDetails;
 
 /// Shortest time between the first and the second request to a node.
@@ -39,6 +40,8 @@ pub struct Overview {
     shards: Range<u32>,
     reports: BTreeMap<(NodeId, ShardId), HealthReport>,
     details: BTreeMap<NodeId, EngineDetails>,
+    /// The continuous backups that each node knows.
+    backups: BTreeMap<NodeId, Vec<BackupRow>>,
     /// The founding that each node has stated last.
     foundings: BTreeMap<NodeId, FoundingId>,
     successors: BTreeMap<ShardId, NodeSet>,
@@ -97,6 +100,7 @@ impl Overview {
             shards,
             reports: BTreeMap::new(),
             details: BTreeMap::new(),
+            backups: BTreeMap::new(),
             foundings: BTreeMap::new(),
             successors: BTreeMap::new(),
             formats: BTreeMap::new(),
@@ -151,6 +155,7 @@ impl Overview {
     fn add_node(&mut self, client: &Client, lanes: Vec<LaneInquiry>) {
         let node = lanes[0].node;
         self.details.extend(lanes[0].details.map(|details| (node, details)));
+        self.backups.insert(node, lanes[0].backups.clone());
         let mut shards = Vec::new();
         for shard in self.shards.clone().map(ShardId) {
             let lane = &lanes[usize::from(shard.lane(lanes.len() as u16).0)];

@@ -26,6 +26,8 @@ pub struct WayBack {
     pub earlier_nodes: NodeSet,
     /// The upgraded nodes whose last engine had the library of the last release.
     pub earlier_engines: NodeSet,
+    /// The upgraded nodes to which a backup of the last release is connected, or may be about to connect.
+    pub earlier_backups: NodeSet,
     /// The nodes that have not answered. They may have a higher level.
     pub unknown: NodeSet,
 }
@@ -56,6 +58,7 @@ impl Overview {
                 (&mut way.earlier_nodes, report.level == 0),
                 (&mut way.holding, report.has(Symptom::HoldsWayBack)),
                 (&mut way.earlier_engines, report.has(Symptom::HasEarlierEngine)),
+                (&mut way.earlier_backups, report.has(Symptom::HasEarlierBackup)),
             ] {
                 if belongs {
                     nodes.insert(node);
@@ -99,6 +102,7 @@ impl fmt::Display for WayBack {
             (self.holding, "; held by"),
             (self.earlier_nodes, " until the upgrade of"),
             (self.earlier_engines, " until a newer engine attaches to"),
+            (self.earlier_backups, " until no backup of that release reads from"),
             (self.unknown, " as far as is known without"),
         ];
         match reasons.into_iter().find(|(nodes, _)| !nodes.is_empty()) {

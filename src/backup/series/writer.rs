@@ -1,0 +1,261 @@
+//! The one run that may change a series.
+//!
+//! Some filesystems pass no locks between machines. So a run writes each file in a *work directory* of its own and then
+//! renames it, and it renames a file into that directory before it deletes the file. A new run first deletes the work
+//! directories of all other runs, which can then change nothing.
+
+use std::collections::HashSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::runs::SeriesRun;
+use super::{BackupSeries, FULL, RunId, STEPS, STEPS_PER_DIRECTORY, SharedFiles, StepSummary, is_series};
+use super::{names, numbered};
+use crate::backup::files::{copy_checked, file_error, lock_directory, sync};
+use crate::backup::{Backup, CHECKPOINT, verify};
+use crate::checkpoint::Checkpoint;
+use crate::os::flock::LockedFile;
+use crate::os::random::random_u64;
+
+const UNFINISHED: &str = "unfinished";
+
+/// The reason why a run cannot write.
+pub(crate) enum PlaceError {
+    /// Another run has taken the series over.
+    Taken(String),
+    /// A later attempt may succeed.
+    Passing(String),
+}
+
+impl From<String> for PlaceError {
+    fn from(what: String) -> PlaceError {
+        PlaceError::Passing(what)
+    }
+}
+
+/// A series that only this process writes. Its threads share it.
+pub(crate) struct LockedSeries {
+    directory: PathBuf,
+    pub(crate) run: RunId,
+    line: Mutex<BackupSeries>,
+    lock: Mutex<LockedFile>,
+    /// Held while shared files exist that no full backup names yet.
+    sharing: Mutex<()>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn read_line(directory: &Path) -> Result<BackupSeries, String> {
+    Ok(BackupSeries::find(directory)?.unwrap_or_else(|| BackupSeries::empty(directory)))
+}
+
+impl LockedSeries {
+    /// Locks the directory. Writes nothing into it before [`LockedSeries::take_over`].
+    pub(crate) fn open(directory: &Path) -> Result<LockedSeries, String> {
+        let lock = Mutex::new(lock_directory(directory, !is_series(directory))?);
+        let line = read_line(directory)?;
+        let run = line.last_run().draw_next();
+        Ok(LockedSeries { directory: directory.to_owned(), run, line: Mutex::new(line), lock, sharing: Mutex::new(()) })
+    }
+
+    pub(crate) fn series(&self) -> BackupSeries {
+        lock(&self.line).clone()
+    }
+
+    /// The work directory of this run.
+    pub(crate) fn work(&self) -> PathBuf {
+        self.work_of(self.run)
+    }
+
+    pub(crate) fn work_of(&self, run: RunId) -> PathBuf {
+        self.directory.join(UNFINISHED).join(format!("run{}", run.suffix()))
+    }
+
+    /// Returns the unfinished files of other runs.
+    fn others(&self) -> Result<Vec<PathBuf>, String> {
+        let unfinished = self.directory.join(UNFINISHED);
+        Ok(names(&unfinished)?.iter().map(|name| unfinished.join(name)).filter(|it| *it != self.work()).collect())
+    }
+
+    fn create_work(&self) -> Result<(), String> {
+        let created = fs::create_dir_all(self.directory.join(STEPS)).and_then(|()| fs::create_dir_all(self.work()));
+        created.map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
+        sync(&self.directory)
+    }
+
+    /// Keeps all other runs from writing, and then reads where the series ends.
+    pub(crate) fn take_over(&self) -> Result<(), String> {
+        self.check_place()?;
+        // The unfinished files may have filled the disk. If two runs start together, one sees the other later.
+        self.remove_others()?;
+        self.create_work()?;
+        self.remove_others()?;
+        *lock(&self.line) = read_line(&self.directory)?;
+        Ok(())
+    }
+
+    fn remove_others(&self) -> Result<(), String> {
+        for path in self.others()? {
+            match if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(file_error(&path, &error)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets this step and all later ones have format 5, and the names of this run.
+    pub(crate) fn begin_run(&self, first: u64) {
+        let mut line = lock(&self.line);
+        if line.last_run() != self.run {
+            line.runs.push(SeriesRun { id: self.run, first });
+        }
+    }
+
+    /// Checks that the path still leads to the locked directory. After an unmount it leads to the filesystem below.
+    pub(crate) fn check_place(&self) -> Result<(), String> {
+        let locked = lock(&self.lock).metadata();
+        match (locked, fs::metadata(&self.directory)) {
+            (Ok(locked), Ok(found)) if locked.dev() == found.dev() && locked.ino() == found.ino() => Ok(()),
+            _ => Err(format!(
+                "{} no longer leads to the backup's directory; mount its disk there again, or restart the backup to use \
+                 another directory",
+                self.directory.display()
+            )),
+        }
+    }
+
+    /// Returns whether the directory ends with this step, or has no step.
+    fn ends_with(&self, last: &StepSummary) -> Result<Option<bool>, String> {
+        let found = read_line(&self.directory)?.last_summary()?;
+        Ok(found.map(|step| step.number == last.number && step.time_ms == last.time_ms))
+    }
+
+    /// Prepares for the step after `last`. Accepts another directory at the path only if that ends with `last`, as a
+    /// disk does that was attached again.
+    pub(crate) fn prepare_step(&self, last: &StepSummary) -> Result<(), PlaceError> {
+        if let Err(what) = self.check_place() {
+            if self.ends_with(last) != Ok(Some(true)) {
+                return Err(what.into());
+            }
+            *lock(&self.lock) = lock_directory(&self.directory, false)?;
+        }
+        if self.work().exists() {
+            return Ok(());
+        }
+        // A clean-up may have removed the empty directory. No other run has started then.
+        let is_alone = || Ok::<_, String>(self.others()?.is_empty() && self.ends_with(last)? != Some(false));
+        if is_alone()? {
+            self.create_work()?;
+            if is_alone().inspect_err(|_| drop(fs::remove_dir(self.work())))? {
+                return Ok(());
+            }
+            let _ = fs::remove_dir(self.work());
+        }
+        let directory = self.directory.display();
+        Err(PlaceError::Taken(format!(
+            "another backup has taken over {directory}; run only one backup for a directory"
+        )))
+    }
+
+    /// Gives a durable file or directory in the work directory its final name.
+    pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
+        let parent = to.parent().expect("the path is in the series");
+        if !parent.exists() && from.exists() {
+            fs::create_dir_all(parent).map_err(|error| file_error(parent, &error))?;
+            sync(&self.directory)?;
+            sync(&parent.join(".."))?;
+        }
+        // NFS may report a failure if it repeats a request that has succeeded.
+        match fs::rename(from, to) {
+            Err(error) if from.exists() || !to.exists() || !self.work().exists() => Err(file_error(to, &error)),
+            _ => sync(parent),
+        }
+    }
+
+    fn delete(&self, path: &Path) -> Result<(), String> {
+        let trash = self.work().join(format!("deleted-{:016x}", random_u64()));
+        fs::rename(path, &trash).map_err(|error| file_error(path, &error))?;
+        let deleted = if trash.is_dir() { fs::remove_dir_all(&trash) } else { fs::remove_file(&trash) };
+        deleted.map_err(|error| file_error(&trash, &error))
+    }
+
+    /// Deletes all files before a full backup. The steps go last, so that each remaining full backup is whole.
+    pub(crate) fn delete_before(&self, kept: u64) -> Result<(), String> {
+        let series = self.series();
+        for full in series.fulls()?.into_iter().filter(|full| *full < kept) {
+            self.delete(&series.full_path(full))?;
+        }
+        sync(&self.directory)?;
+        // A full backup that is being written deletes the unused files itself.
+        if let Ok(_sharing) = self.sharing.try_lock() {
+            self.delete_unused(None)?;
+        }
+        for group in series.groups()?.into_iter().filter(|(group, _)| *group <= kept / STEPS_PER_DIRECTORY) {
+            for number in series.steps_in(group)?.into_iter().filter(|number| *number < kept) {
+                self.delete(&series.step_path(number))?;
+            }
+            // This fails for a directory that still has files.
+            let _ = fs::remove_dir(series.group_path(group));
+        }
+        Ok(())
+    }
+
+    /// Deletes the shared files that neither a full backup nor the `next` checkpoint has. Deletes none if the files of
+    /// a full backup are not known.
+    fn delete_unused(&self, next: Option<&Checkpoint>) -> Result<(), String> {
+        let shared = self.series().shared;
+        let mut files = next.map(|next| next.manifest().files.clone()).unwrap_or_default();
+        for (full, run) in numbered(&self.directory, FULL)? {
+            let path = self.directory.join(format!("{FULL}{full:010}{}", run.suffix()));
+            match (verify::read_manifest(&path.join(CHECKPOINT)), Backup::load(&path)) {
+                (Ok(manifest), _) => files.extend(manifest.files),
+                (_, Ok(backup)) if !backup.checkpoint => {}
+                _ => return Ok(()),
+            }
+        }
+        let used: HashSet<String> = files.iter().map(|file| file.checksum.to_string()).collect();
+        for path in shared.list()?.into_iter().filter(|(sum, _)| !used.contains(sum)).flat_map(|(_, paths)| paths) {
+            self.delete(&path)?;
+            shared.verified().remove(&path);
+        }
+        Ok(())
+    }
+
+    /// Runs `write`, which may [share](LockedSeries::share) files and then publishes the full backup with them. A
+    /// failed attempt leaves no file, because it may have filled the disk.
+    pub(crate) fn add_full<T>(&self, write: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let _sharing = lock(&self.sharing);
+        let written = write();
+        // The next full backup tries again, and reports a failure.
+        let _ = self.check_place().and_then(|()| self.delete_unused(None));
+        written
+    }
+
+    /// Stores the shared files of a checkpoint of which the series has no sound copy.
+    pub(crate) fn share(&self, checkpoint: &Checkpoint) -> Result<(), String> {
+        self.delete_unused(Some(checkpoint))?;
+        let shared = self.series().shared;
+        let mut copies = shared.list()?;
+        for file in checkpoint.manifest().files.iter().filter(|file| SharedFiles::takes(file)) {
+            let known = copies.entry(file.checksum.to_string()).or_default();
+            if known.iter().any(|path| shared.verify(file, path).is_ok()) {
+                continue;
+            }
+            let unfinished = self.work().join("file");
+            let path = shared.new_path(file);
+            let stored = copy_checked(checkpoint, file, &unfinished).and_then(|()| self.publish(&unfinished, &path));
+            stored.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+            shared.verified().insert(path.clone());
+            for damaged in std::mem::replace(known, vec![path]) {
+                self.delete(&damaged)?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,93 @@
+//! The checks before a run may write into its directory.
+
+use std::time::{Duration, Instant};
+
+use super::options::FollowOptions;
+use super::pauses::{StaleLog, reaches};
+use super::steps::{DEADLINE, StepCopier, StepFailure};
+use crate::backup::BackupError;
+use crate::backup::series::{LockedSeries, RunId};
+use crate::client::ContinuousBackup;
+use crate::config::Config;
+use crate::os::shell::shell_word;
+use crate::types::ClusterLevel;
+
+/// The pause between two questions to the cluster.
+const ASK_PERIOD: Duration = Duration::from_millis(250);
+
+/// The silence after which a run on another machine is taken over. A run reports once a second.
+const RIVAL_SILENCE: Duration = Duration::from_secs(3);
+
+/// The time for which an empty directory waits for the level, so that a new cluster's series begins in format 5.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+
+/// Waits until the cluster has said which backups it knows, and returns its level. Fails if this run must not write.
+pub(super) fn await_admission(
+    config: &Config,
+    options: &FollowOptions,
+    target: &LockedSeries,
+    copier: &mut StepCopier,
+    must_stop: &impl Fn() -> bool,
+) -> Result<ClusterLevel, BackupError> {
+    let series = target.series();
+    let directory = &series.directory;
+    let cluster = format!("{:016x}", config.cluster_id().0);
+    if let Some((other, _)) = series.history()?.filter(|(stated, _)| *stated != cluster) {
+        let what = format!("its id is {other}, and {:?} has {cluster}", config.cluster);
+        return Err(StepFailure::OtherCluster(what).into_error(directory));
+    }
+    let is_empty = series.last_step()? == 0 && series.fulls()?.is_empty();
+    if options.is_new && !is_empty {
+        let directory = directory.display();
+        return Err(BackupError::Unsuitable(format!(
+            "{directory} has a backup already; leave out --new to continue it"
+        )));
+    }
+    let mut problems = StaleLog::default();
+    let mut waiting_since = None;
+    loop {
+        let asked_at = Instant::now();
+        match ask_backups(copier) {
+            Err(what) if must_stop() => return Err(BackupError::Behind(what)),
+            Err(what) => drop(problems.report(what)),
+            Ok(None) if is_empty && waiting_since.get_or_insert(asked_at).elapsed() < LEVEL_WAIT && !must_stop() => {}
+            Ok(None) => return Ok(ClusterLevel::Last),
+            Ok(Some(known)) => {
+                if let Some(first) = known.first().filter(|_| is_empty && !options.is_new) {
+                    return Err(refuse_empty(target, first));
+                }
+                let Some(rival) = known.iter().find(|it| it.node != config.node_id() && is_writing(it, target)) else {
+                    return Ok(ClusterLevel::Own);
+                };
+                if waiting_since.get_or_insert(asked_at).elapsed() > RIVAL_SILENCE + ASK_PERIOD || must_stop() {
+                    let what =
+                        format!("another backup is writing to {}, beside node {}", directory.display(), rival.node);
+                    return Err(BackupError::Unsuitable(format!("{what}; stop that backup first")));
+                }
+            }
+        }
+        reaches(asked_at, ASK_PERIOD, must_stop);
+    }
+}
+
+fn ask_backups(copier: &mut StepCopier) -> Result<Option<Vec<ContinuousBackup>>, String> {
+    copier.client()?.continuous_backups(DEADLINE).map_err(|error| error.to_string())
+}
+
+/// Returns whether a backup has reported a moment ago, and has its work directory in this series.
+fn is_writing(backup: &ContinuousBackup, target: &LockedSeries) -> bool {
+    backup.silence < RIVAL_SILENCE && target.work_of(RunId { series: backup.series, run: backup.run }).exists()
+}
+
+fn refuse_empty(target: &LockedSeries, known: &ContinuousBackup) -> BackupError {
+    let directory = target.series().directory;
+    BackupError::Unsuitable(format!(
+        "{} is empty, but the cluster knows a continuous backup in {} beside node {}. If the backup's disk is not \
+         mounted, mount it. To begin a further backup, add --new. If the known backup is lost, run `plimsoll backup {} \
+         --retire --node {2}` first",
+        directory.display(),
+        known.directory,
+        known.node,
+        shell_word(&known.directory)
+    ))
+}
