@@ -82,8 +82,8 @@ impl BackupRow {
     }
 
     pub(crate) fn decode_all(body: &[u8]) -> Option<Vec<BackupRow>> {
-        let rows = body.chunks_exact(size_of::<BackupRow>());
-        rows.remainder().is_empty().then(|| rows.map(bytemuck::pod_read_unaligned).collect())
+        let (rows, rest) = body.as_chunks::<{ size_of::<BackupRow>() }>();
+        rest.is_empty().then(|| rows.iter().map(|row| bytemuck::pod_read_unaligned(row)).collect())
     }
 }
 
