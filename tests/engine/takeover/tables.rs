@@ -92,7 +92,7 @@ fn restore_needs_no_larger_log_than_the_cluster_had() {
     let follower = follow(&lost, &series, "");
     await_moments(&series, |list| !list.ranges.is_empty());
     // A full backup of such tables is not due within three laps of the log.
-    members[0].observed().ballast_bytes = 3 * (shape.capacity_mib as usize) << 20;
+    members[0].observed().ballast_bytes = (3 * shape.capacity_mib as usize) << 20;
     commit(&members, 0, 1, 10);
     on(&lost, "checkpoint");
     let mut last = Stamp::ZERO;
