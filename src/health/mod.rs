@@ -186,7 +186,11 @@ fn assess_engines(evidence: &ShardEvidence<'_>, verdict: &mut Verdict) {
     verdict.blame(Problem::DigestFailed, evidence.select(|witness| witness.has(Symptom::DigestFails)));
     verdict.blame(Problem::CheckpointIncomplete, evidence.select(|witness| witness.has(Symptom::LoadDiffers)));
     verdict.blame(Problem::CheckpointOnTrial, evidence.select(|witness| witness.has(Symptom::TriesCheckpoint)));
-    verdict.blame(Problem::Outrun, evidence.select(|witness| witness.has(Symptom::Outrun)));
+    let is_current = |witness: &Witness| {
+        let engines = witness.report.engines;
+        engines.ready.contains(witness.node) || engines.leading.contains(witness.node)
+    };
+    verdict.blame(Problem::Outrun, evidence.select(|witness| witness.has(Symptom::Outrun) && !is_current(witness)));
     verdict.blame(Problem::ShardTaken, evidence.select(|witness| witness.has(Symptom::ShardTaken)));
     verdict.blame(Problem::EngineHalted, evidence.select(|witness| witness.has(Symptom::EngineHalted)));
     let needs_engine = |witness: &&Witness| witness.has(Symptom::HasTakeover) || witness.has(Symptom::AwaitsTakeover);

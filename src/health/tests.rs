@@ -298,6 +298,15 @@ fn engines_are_judged_only_in_a_cluster_for_a_takeover() {
 }
 
 #[test]
+fn node_is_outrun_only_until_its_engine_has_caught_up() {
+    let mut scene = Scene::well();
+    scene.report(3).note(Symptom::Outrun, true);
+    scene.expect(&[(Problem::Outrun, &[3])]);
+    scene.report(3).engines.ready = set(&[3]);
+    scene.expect(&[]);
+}
+
+#[test]
 fn node_whose_kafka_settings_differ_is_named() {
     let mut scene = Scene::well();
     scene.report(1).gateway.other_shards = set(&[3]);
