@@ -47,7 +47,6 @@ pub(super) struct ShardPieces {
     pub(super) last: EntryId,
     /// The last index that a step has stated.
     stated_last: u64,
-    has_records: bool,
     /// The last base in a step: the cluster had dropped the entries up to it.
     later_base: Option<(EntryId, Vec<u8>)>,
 }
@@ -80,7 +79,6 @@ impl BackupContent {
                 pieces: VecDeque::new(),
                 last: before,
                 stated_last: 0,
-                has_records: false,
                 later_base: None,
             });
         }
@@ -165,7 +163,6 @@ impl BackupContent {
             shard.pieces.push_back(PiecePlace { step, offset, len_bytes: new.len() as u32, before: shard.last });
             visit_entries(new, ShardId(first.shard), &mut shard.last, u64::MAX, |entry| {
                 self.cut.apply(entry);
-                shard.has_records |= entry.header.begins_record();
                 if entry.header.lost_through().is_some() {
                     // Empty tables may not reach the checkpoint.
                     self.first = self.first.and(self.cut.stamps()).map(|stamps| *stamps.start());
@@ -224,9 +221,9 @@ impl BackupContent {
         self.cut.has_next_transaction() && self.step.as_ref().is_some_and(StepSummary::is_complete)
     }
 
-    /// Returns whether a shard outside the engine has records.
-    pub(super) fn has_other_records(&self) -> bool {
-        (0..).map(ShardId).zip(&self.shards).any(|(shard, held)| held.has_records && !self.cut.is_stream(shard))
+    /// Returns whether the cluster has a shard outside the engine.
+    pub(super) fn has_other_shards(&self) -> bool {
+        (0..self.shards.len() as u32).any(|shard| !self.cut.is_stream(ShardId(shard)))
     }
 
     /// Returns a time at which all entries so far were committed.

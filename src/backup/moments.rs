@@ -95,7 +95,6 @@ impl RangeTimes {
         if let Some(times) = span.unrestorable() {
             self.unrestorable.get_or_insert(times.clone()).end = times.end;
         }
-        self.exceptions.extend(span.describe_setback());
     }
 
     /// Adds the last step, and returns the range.
@@ -112,8 +111,9 @@ pub(super) fn has_transactions(stamps: &RangeInclusive<Stamp>) -> bool {
 
 impl BackupMoments {
     fn add_line(&mut self, series: &BackupSeries, reads_all: bool) -> Result<(), String> {
-        let SeriesOutline { fulls, strays, mixture, .. } = series.outline(true)?;
+        let SeriesOutline { fulls, strays, mixture, setbacks, .. } = series.outline(true)?;
         self.damage.extend(mixture);
+        self.exceptions.extend(setbacks);
         self.damage.extend(strays.into_iter().map(|full| series.describe_stray(full)));
         let mut listed = 0;
         for full in fulls {

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use super::content::BackupContent;
 use super::moments::{has_transactions, load, load_rest};
-use super::series::{BackupSeries, SeriesOutline, StepFile, check_one_history};
+use super::series::{BackupSeries, SeriesOutline, StepFile, StepSummary, check_one_history};
 use super::{BackupError, BackupImage, Moment};
 use crate::types::Stamp;
 
@@ -55,39 +55,52 @@ pub(super) fn explain_deletion(error: BackupError, full: Option<&Path>) -> Backu
     }
 }
 
-/// Finds a moment in the most advanced line that has it, or a time in the line with the nearest step. Refuses
-/// a moment that several clusters have.
+/// Finds a moment in the most advanced line that has it, or a time in the line with the nearest step. A line that has a
+/// stamp only in a later full backup is the last choice. Refuses a moment that several clusters have.
 fn open_lines(lines: &[BackupSeries], through: Option<Moment>) -> Result<BackupImage, BackupError> {
     let mixture = check_one_history(&Vec::from_iter(lines)).map_err(BackupError::Unsuitable);
     if through.is_none() {
         mixture.clone()?;
     }
-    let mut found: Option<(&BackupSeries, BackupImage)> = None;
+    let mut found: Option<(&BackupSeries, BackupImage, bool)> = None;
     let mut errors = Vec::new();
     let mut lines = Vec::from_iter(lines);
     if let Some(Moment::Time(time)) = through.filter(|_| lines.len() > 1) {
         lines.sort_by_cached_key(|line| std::cmp::Reverse(line.step_at(time).ok().map(|step| step.time_ms)));
     }
     for line in lines {
-        match (open_series(line, through), &found) {
-            (Ok(_), Some((first, _))) => check_one_history(&[first, line]).map_err(BackupError::Unsuitable)?,
-            (Ok(image), None) => found = Some((line, image)),
-            (Err(error), _) => errors.push(error),
+        match open_series(line, through) {
+            Ok((image, is_late)) => {
+                let histories = Vec::from_iter(found.iter().map(|(first, ..)| *first).chain([line]));
+                check_one_history(&histories).map_err(BackupError::Unsuitable)?;
+                if found.as_ref().is_none_or(|(.., was_late)| *was_late && !is_late) {
+                    found = Some((line, image, is_late));
+                }
+            }
+            Err(error) => errors.push(error),
         }
-        if found.is_some() && mixture.is_ok() {
+        if matches!(found, Some((.., false))) && mixture.is_ok() {
             break;
         }
     }
-    let Some((_, mut image)) = found else { return Err(errors.swap_remove(0)) };
+    let Some((_, mut image, _)) = found else { return Err(errors.swap_remove(0)) };
     if let Some(error) = errors.first().filter(|_| through.is_none()) {
         image.add_loss(format!("the newest files are left out: {error}"));
     }
     Ok(image)
 }
 
-fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<BackupImage, BackupError> {
+/// Also returns whether the image is [late](MomentSearch::is_late).
+fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<(BackupImage, bool), BackupError> {
     let outline = series.outline(false)?.unmixed().map_err(BackupError::Unsuitable)?;
-    let mut search = MomentSearch { series, outline: &outline, warnings: Vec::new(), falls_short: false, loss: None };
+    let mut search = MomentSearch {
+        series,
+        outline: &outline,
+        warnings: Vec::new(),
+        falls_short: false,
+        is_late: false,
+        loss: None,
+    };
     for &full in &outline.strays {
         search.leave_out(&series.describe_stray(full));
         // The steps may be the older part of the copy.
@@ -117,7 +130,7 @@ fn open_series(series: &BackupSeries, through: Option<Moment>) -> Result<BackupI
     image.omissions.append(&mut search.warnings);
     image.falls_short = search.falls_short;
     image.losses.extend(search.loss);
-    Ok(image)
+    Ok((image, search.is_late))
 }
 
 /// The number of a full backup, and the content that begins with it; or the reason why a series lacks a moment.
@@ -128,6 +141,8 @@ struct MomentSearch<'a> {
     outline: &'a SeriesOutline,
     warnings: Vec<String>,
     falls_short: bool,
+    /// Whether only a full backup from after the next transaction has the stamp.
+    is_late: bool,
     /// A warning that needs consent although a stamp was asked for.
     loss: Option<String>,
 }
@@ -191,13 +206,15 @@ impl MomentSearch<'_> {
         Err(why.unwrap_or_else(|| "it has no full backup for that time".to_owned()))
     }
 
-    /// Notes that the steps end before the next transaction, although the backup has gone on.
-    fn note_early_end(&mut self, content: &BackupContent, why: Option<String>) {
-        let Some(why) = why else { return };
-        let what =
-            format!("shards outside the engine may lack commits from before the next transaction, because {why}");
-        self.loss = content.has_other_records().then(|| what.clone());
-        self.warnings.push(what);
+    /// Notes that the steps end before the next transaction. That is a loss if the backup has gone on after `damage`.
+    fn note_early_end(&mut self, content: &BackupContent, damage: Option<String>) {
+        if content.has_passed_stamp() || !content.has_other_shards() {
+            return;
+        }
+        let what = "shards outside the engine may lack commits from before the next transaction";
+        self.loss = damage.map(|why| format!("{what}, because {why}"));
+        let at = |step: &StepSummary| format!("{what}, because this backup ends at {}", Moment::Time(step.time()));
+        self.warnings.extend(self.loss.clone().or_else(|| content.step.as_ref().map(at)));
     }
 
     fn find_stamp(&mut self, stamp: Stamp) -> FoundMoment {
@@ -235,6 +252,7 @@ impl MomentSearch<'_> {
         let why = why.or_else(|| Some(damaged.pop()?.1));
         let (full, content) =
             later.ok_or_else(|| why.unwrap_or_else(|| "that is before its first moment".to_owned()))?;
+        self.is_late = true;
         if let Some(step) = content.step.as_ref().filter(|step| !step.is_first_full) {
             self.warnings.push(format!(
                 "only a later full backup still has {stamp}, so shards outside the engine are restored as of {}",

@@ -233,6 +233,7 @@ fn window_goes_by_the_time_that_followers_have_run() {
         let mut writer = StepWriter::create(&target).unwrap();
         step.each_piece(|_, piece| writer.append(piece)).unwrap();
         let mut summary = StepSummary { time_ms: 0, previous_ms: 0, followed_ms: number, ..step.summary.clone() };
+        fs::remove_file(series.step_path(number)).unwrap();
         writer.finish(&target, &mut summary, &step.summary).unwrap();
     }
     let adopted = series.adoption(fulls[1]).unwrap().unwrap().number;

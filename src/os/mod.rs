@@ -4,6 +4,8 @@ pub(crate) mod affinity;
 #[cfg(feature = "node")]
 pub(crate) mod background;
 #[cfg(feature = "node")]
+pub(crate) mod boot;
+#[cfg(feature = "node")]
 pub mod clock;
 pub(crate) mod durable_file;
 pub(crate) mod errno;

@@ -20,6 +20,8 @@ pub(crate) struct SeriesOutline {
     pub(crate) last: Option<StepSummary>,
     /// A sentence on the place where the files of another series begin.
     pub(crate) mixture: Option<String>,
+    /// A sentence on each place where the clock was set back. They are right only if all steps were read.
+    pub(crate) setbacks: Vec<String>,
 }
 
 impl SeriesOutline {
@@ -34,7 +36,13 @@ impl BackupSeries {
     pub(crate) fn outline(&self, reads_steps: bool) -> Result<SeriesOutline, String> {
         let oldest = self.first_step()?;
         let fulls = BTreeSet::from_iter(self.fulls()?);
-        let mut outline = SeriesOutline { fulls, strays: Vec::new(), last: self.last_summary()?, mixture: None };
+        let mut outline = SeriesOutline {
+            fulls,
+            strays: Vec::new(),
+            last: self.last_summary()?,
+            mixture: None,
+            setbacks: Vec::new(),
+        };
         // The window may have deleted the earlier full backups, and not yet their steps.
         let kept = outline.last.as_ref().map_or(0, |last| last.kept_from).max(oldest);
         let numbers = (oldest..=self.last_step()?).take_while(|number| reads_steps || !self.is_format_5(*number));
@@ -52,6 +60,8 @@ impl BackupSeries {
                     Moment::Time(step.time())
                 ));
             }
+            let span = earlier.as_ref().map(|earlier| StepSpan { step: earlier, next: Some(&step) });
+            outline.setbacks.extend(span.and_then(|span| span.describe_setback()));
             earlier = Some(step);
         }
         if let Some(last) = outline.last.as_ref().filter(|_| outline.mixture.is_none()) {

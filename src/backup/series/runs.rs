@@ -40,7 +40,7 @@ impl RunId {
     /// Draws the id of the run after this run.
     pub(super) fn draw_next(self) -> RunId {
         let [series, run]: [u32; 2] = bytemuck::cast(random_u64());
-        RunId { series: if self == RunId::FORMAT_4 { series.max(1) } else { self.series }, run }
+        RunId { series: if self == RunId::FORMAT_4 { series.max(1) } else { self.series }, run: run.max(1) }
     }
 
     /// Returns the end of the names of the run's files.

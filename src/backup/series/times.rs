@@ -32,6 +32,8 @@ pub(crate) struct StepClock {
     pub(crate) period_ms: u64,
     /// The first step since the wall clock was last set back. The times of the later steps rise.
     pub(crate) rising_from: u64,
+    /// The machine's boot, and the milliseconds since it. They measure the time between two runs.
+    pub(crate) boot: Option<(u32, u64)>,
 }
 
 /// The time from a step to the next readable step.
@@ -71,6 +73,18 @@ impl StepSpan<'_> {
         self.next.map_or(0, |next| next.followed_ms.saturating_sub(self.step.followed_ms))
     }
 
+    /// The known part of the span's length. It includes an interruption of the backup within one boot.
+    fn elapsed_ms(&self) -> u64 {
+        let boot = |step: &StepSummary| step.clock?.boot;
+        let both = boot(self.step).zip(self.next.and_then(boot)).filter(|(from, to)| from.0 == to.0);
+        both.map_or(0, |(from, to)| to.1.saturating_sub(from.1)).max(self.followed_ms())
+    }
+
+    /// Returns whether the wall clock has jumped, or the backup was interrupted.
+    pub(crate) fn is_uneven(&self) -> bool {
+        self.jump_ms() != 0 || self.elapsed_ms() > self.followed_ms() + SLACK_MS
+    }
+
     /// The next step, if it continues the step directly.
     fn successor(&self) -> Option<&StepSummary> {
         let follows =
@@ -78,10 +92,10 @@ impl StepSpan<'_> {
         self.next.filter(follows)
     }
 
-    /// Returns by how much the wall clock has jumped, or 0. An interruption of the backup looks like a jump ahead.
+    /// Returns by how much the wall clock has jumped, or 0. An interruption of unknown length looks like a jump.
     pub(crate) fn jump_ms(&self) -> i64 {
         let Some(next) = self.next else { return 0 };
-        let jump_ms = (next.time_ms as i64).saturating_sub_unsigned(self.step.time_ms + self.followed_ms());
+        let jump_ms = (next.time_ms as i64).saturating_sub_unsigned(self.step.time_ms + self.elapsed_ms());
         let slack_ms = if next.clock.is_some() { SLACK_MS } else { EARLIER_SLACK_MS };
         if jump_ms.unsigned_abs() > slack_ms { jump_ms } else { 0 }
     }
@@ -97,9 +111,9 @@ impl StepSpan<'_> {
     fn shown(&self) -> [Range<u64>; 2] {
         let start = self.step.time_ms;
         let Some(next) = self.next else { return [start..start + 1, 0..0] };
-        let end = start + self.followed_ms().max(1);
+        let end = start + self.elapsed_ms().max(1);
         // The follower had noticed no jump while it found the step complete.
-        let after = next.time_ms.saturating_sub(self.followed_ms().saturating_sub(self.quiet_ms().unwrap_or(0)));
+        let after = next.time_ms.saturating_sub(self.elapsed_ms().saturating_sub(self.quiet_ms().unwrap_or(0)));
         match self.jump_ms().signum() {
             0 => [start..next.time_ms, 0..0],
             1 => [start..end.max(self.restorable().end), after.max(end).max(self.restorable().end)..next.time_ms],
@@ -124,7 +138,7 @@ impl StepSpan<'_> {
         };
         let limit = match self.next {
             Some(next) if self.successor().is_some() && self.jump_ms() >= 0 => next.time_ms,
-            Some(_) if self.successor().is_some() => step.time_ms + self.followed_ms().max(1),
+            Some(_) if self.successor().is_some() => step.time_ms + self.elapsed_ms().max(1),
             _ => step.time_ms + 1,
         };
         step.time_ms..reach_ms.map_or(step.time_ms, |reach_ms| (step.time_ms + reach_ms + 1).min(limit))
@@ -199,7 +213,7 @@ mod tests {
                 &last,
                 wall(now),
                 now,
-                StepClock { lag_ms: Some(0), quiet_ms, period_ms: PERIOD_MS, rising_from: 0 },
+                StepClock { lag_ms: Some(0), quiet_ms, period_ms: PERIOD_MS, ..StepClock::default() },
             );
             let has_news = commits(busy, now) > commits(busy, last.followed_ms);
             let has_jumped = StepSpan { step: &last, next: Some(&next) }.jump_ms() != 0;
@@ -246,6 +260,23 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn clock_that_is_set_back_between_two_runs_shows_times_twice() {
+        let mut steps = vec![StepSummary::default()];
+        // The second run begins 10 s after the first has ended, and the clock is set back by 20 s meanwhile.
+        for (wall_s, followed_s, boot_s) in (1..=30).map(|at| (100 + at, at, at)).chain([(120, 31, 40)]) {
+            let last = &steps[steps.len() - 1];
+            let mut next = StepSummary { number: last.number + 1, previous_ms: last.time_ms, ..last.clone() };
+            let boot = Some((7, boot_s * 1000));
+            let clock = StepClock { lag_ms: Some(0), period_ms: 1000, boot, ..StepClock::default() };
+            next.set_time(last, wall_s * 1000, followed_s * 1000, clock);
+            steps.push(next);
+        }
+        let spans = Vec::from_iter((1..steps.len()).map(|at| StepSpan { step: &steps[at], next: steps.get(at + 1) }));
+        assert!(matches!(judge(&spans, 105_000), TimeVerdict::Restores(_)));
+        assert!(matches!(judge(&spans, 115_000), TimeVerdict::ShownTwice));
     }
 
     #[test]

@@ -14,13 +14,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::runs::SeriesRun;
 use super::{BackupSeries, FULL, RunId, STEPS, STEPS_PER_DIRECTORY, SharedFiles, StepSummary, is_series};
 use super::{names, numbered};
-use crate::backup::files::{copy_checked, file_error, lock_directory, sync};
+use crate::backup::files::{copy_checked, file_error, lock_directory, open_private, sync};
 use crate::backup::{Backup, CHECKPOINT, verify};
 use crate::checkpoint::Checkpoint;
 use crate::os::flock::LockedFile;
 use crate::os::random::random_u64;
 
 const UNFINISHED: &str = "unfinished";
+
+/// An empty file in a work directory. A directory that was deleted, and created again as a parent of a file, lacks it.
+const CLAIM: &str = "claim";
 
 /// The reason why a run cannot write.
 pub(crate) enum PlaceError {
@@ -48,6 +51,10 @@ pub(crate) struct LockedSeries {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn exists(path: &Path) -> Result<bool, String> {
+    path.try_exists().map_err(|error| file_error(path, &error))
 }
 
 fn read_line(directory: &Path) -> Result<BackupSeries, String> {
@@ -84,8 +91,27 @@ impl LockedSeries {
 
     fn create_work(&self) -> Result<(), String> {
         let created = fs::create_dir_all(self.directory.join(STEPS)).and_then(|()| fs::create_dir_all(self.work()));
+        let created = created.and_then(|()| open_private(&self.work().join(CLAIM)));
         created.map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
         sync(&self.directory)
+    }
+
+    /// Returns whether this run still has the work directory that it has created.
+    fn has_work(&self) -> Result<bool, String> {
+        exists(&self.work().join(CLAIM))
+    }
+
+    fn check_work(&self) -> Result<(), String> {
+        self.has_work()?.then_some(()).ok_or_else(|| format!("{} was deleted", self.work().display()))
+    }
+
+    /// Returns the step after `last`, if this run has published it although that has seemed to fail.
+    pub(crate) fn find_published(&self, last: &StepSummary) -> Result<Option<StepSummary>, String> {
+        let series = self.series();
+        if !exists(&series.step_path(last.number + 1))? || !self.has_work()? {
+            return Ok(None);
+        }
+        Ok(series.last_state()?.filter(|found| found.number == last.number + 1))
     }
 
     /// Keeps all other runs from writing, and then reads where the series ends.
@@ -145,17 +171,17 @@ impl LockedSeries {
             }
             *lock(&self.lock) = lock_directory(&self.directory, false)?;
         }
-        if self.work().exists() {
+        if self.has_work()? {
             return Ok(());
         }
-        // A clean-up may have removed the empty directory. No other run has started then.
+        // A clean-up may have removed the work directory. No other run has started then.
         let is_alone = || Ok::<_, String>(self.others()?.is_empty() && self.ends_with(last)? != Some(false));
         if is_alone()? {
             self.create_work()?;
-            if is_alone().inspect_err(|_| drop(fs::remove_dir(self.work())))? {
+            if is_alone().inspect_err(|_| drop(fs::remove_dir_all(self.work())))? {
                 return Ok(());
             }
-            let _ = fs::remove_dir(self.work());
+            let _ = fs::remove_dir_all(self.work());
         }
         let directory = self.directory.display();
         Err(PlaceError::Taken(format!(
@@ -163,22 +189,24 @@ impl LockedSeries {
         )))
     }
 
-    /// Gives a durable file or directory in the work directory its final name.
+    /// Gives a durable file or directory in the work directory its final name. Replaces nothing.
     pub(crate) fn publish(&self, from: &Path, to: &Path) -> Result<(), String> {
+        self.check_work()?;
+        if exists(to)? {
+            return Err(format!("{} exists already", to.display()));
+        }
         let parent = to.parent().expect("the path is in the series");
         if !parent.exists() && from.exists() {
             fs::create_dir_all(parent).map_err(|error| file_error(parent, &error))?;
             sync(&self.directory)?;
             sync(&parent.join(".."))?;
         }
-        // NFS may report a failure if it repeats a request that has succeeded.
-        match fs::rename(from, to) {
-            Err(error) if from.exists() || !to.exists() || !self.work().exists() => Err(file_error(to, &error)),
-            _ => sync(parent),
-        }
+        fs::rename(from, to).map_err(|error| file_error(to, &error))?;
+        sync(parent)
     }
 
     fn delete(&self, path: &Path) -> Result<(), String> {
+        self.check_work()?;
         let trash = self.work().join(format!("deleted-{:016x}", random_u64()));
         fs::rename(path, &trash).map_err(|error| file_error(path, &error))?;
         let deleted = if trash.is_dir() { fs::remove_dir_all(&trash) } else { fs::remove_file(&trash) };

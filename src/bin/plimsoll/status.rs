@@ -55,8 +55,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
             let way_back = overview.way_back();
             print_line(&format!("\nrelease: {}", describe_releases(&overview)));
             print_line(&format!("level: {}\nway back: {way_back}", way_back.level));
-            for ContinuousBackup { node, directory, lag, .. } in overview.backups() {
-                print_line(&format!("backup: {directory} beside node {node}, with a lag of {} s", lag.as_secs()));
+            for ContinuousBackup { node, directory, lag, is_heard, .. } in overview.backups() {
+                let least = if is_heard { "" } else { "at least " };
+                print_line(&format!(
+                    "backup: {directory} beside node {node}, with a lag of {least}{} s",
+                    lag.as_secs()
+                ));
             }
             if overview.has_bundles() {
                 print_line("bundles: shard 0 holds the transactions of all streams");
@@ -140,7 +144,7 @@ fn as_json(overview: &Overview, shards: usize) -> String {
 fn backup_as_json(backup: &ContinuousBackup) -> serde_json::Value {
     json!({
         "node": backup.node.0, "directory": backup.directory,
-        "lag_s": backup.lag.as_secs_f64(), "silence_s": backup.silence.as_secs_f64(),
+        "lag_s": backup.lag.as_secs_f64(), "silence_s": backup.silence.as_secs_f64(), "is_heard": backup.is_heard,
     })
 }
 

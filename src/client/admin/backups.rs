@@ -16,11 +16,12 @@ pub struct ContinuousBackup {
     pub node: NodeId,
     /// Its directory on that node's machine. A long path lacks its beginning.
     pub directory: String,
-    /// The backup can restore every commit that is older than this. A node counts from its own start at most, until
-    /// the backup reports to it.
+    /// The backup can restore every commit that is older than this, if it [is heard](ContinuousBackup::is_heard).
     pub lag: Duration,
     /// The time since a node has last heard it.
     pub silence: Duration,
+    /// Whether an answering node has heard it since that node's start. Otherwise both times count from that start.
+    pub is_heard: bool,
     pub(crate) series: u32,
     pub(crate) run: u32,
 }
@@ -32,6 +33,7 @@ impl From<&BackupRow> for ContinuousBackup {
             directory: row.directory(),
             lag: Duration::from_millis(row.lag_ms),
             silence: Duration::from_millis(row.silence_ms),
+            is_heard: row.run != 0,
             series: row.series,
             run: row.run,
         }
@@ -44,10 +46,12 @@ pub(crate) fn name_backup(node: NodeId, directory: &Path) -> BackupRow {
     BackupRow::named(node, absolute.components().collect::<PathBuf>().as_os_str().as_bytes())
 }
 
-/// Joins the rows of several nodes. The node that has heard a backup last speaks for it.
+/// Joins the rows of several nodes. The node that has heard a backup last speaks for it, or else the node that
+/// has run longest.
 pub(super) fn join_rows(rows: impl Iterator<Item = BackupRow>) -> Vec<ContinuousBackup> {
     let mut all = Vec::from_iter(rows.map(|row| ContinuousBackup::from(&row)));
-    all.sort_by(|a, b| (a.node, &a.directory, a.silence).cmp(&(b.node, &b.directory, b.silence)));
+    let rank = |it: &ContinuousBackup| if it.is_heard { it.silence } else { Duration::MAX - it.silence };
+    all.sort_by(|a, b| (a.node, &a.directory, rank(a)).cmp(&(b.node, &b.directory, rank(b))));
     all.dedup_by(|a, b| a.node == b.node && a.directory == b.directory);
     all
 }
@@ -116,5 +120,18 @@ impl Client {
         let is_named = |row: &&BackupRow| row.is_at(&named) || row.node == beside.0 && *row.directory() == *directory;
         let Some(row) = known.iter().find(is_named) else { return Ok(false) };
         self.change_backups(node, BackupChange::Retire, row, timeout).map(|_| true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restarted_node_does_not_hide_a_lag() {
+        let row = |run, ms| BackupRow { run, lag_ms: ms, silence_ms: ms, ..BackupRow::named(NodeId(1), b"/a") };
+        let joined = |rows: [BackupRow; 3]| join_rows(rows.into_iter()).pop().map(|it| (it.lag.as_secs(), it.is_heard));
+        assert_eq!(joined([row(0, 1000), row(7, 90_000), row(7, 36_000)]), Some((36, true)));
+        assert_eq!(joined([row(0, 1000), row(0, 9000), row(0, 3000)]), Some((9, false)));
     }
 }

@@ -16,9 +16,6 @@ use crate::wire::client::{BackupChange, BackupRow, BusyReason, HealthReport, Out
 
 const BACKUPS_MAX: usize = 16;
 
-/// The silence after which a backup has moved, if its files are reported from another place.
-const MOVED_MS: u64 = 2500;
-
 /// The time after an upgrade within which a backup of the last release connects again.
 const EARLIER_WAIT: Duration = Duration::from_secs(3);
 
@@ -43,7 +40,7 @@ fn aged(&(row, heard_at): &(BackupRow, Time), now: Time) -> BackupRow {
 
 impl BackupRoster {
     pub(super) fn new(now: Time, stored: Vec<BackupRow>, is_upgraded: bool) -> BackupRoster {
-        let known = stored.into_iter().map(|row| (row, now)).collect();
+        let known = stored.into_iter().map(|row| (BackupRow { run: 0, lag_ms: 0, ..row }, now)).collect();
         let awaits_earlier_until = if is_upgraded { now.plus(EARLIER_WAIT) } else { Time::default() };
         BackupRoster { known, suspects: Vec::new(), awaits_earlier_until }
     }
@@ -62,18 +59,16 @@ impl BackupRoster {
                 Some(self.known.len() < count)
             }
             BackupChange::Report => {
-                let is_replaced =
-                    |it: &BackupRow| it.is_at(&row) || it.series == row.series && it.silence_ms >= MOVED_MS;
-                let replaced = Vec::from_iter(self.known.extract_if(.., |known| is_replaced(&aged(known, now))));
+                let at = self.known.iter().position(|(known, _)| known.is_at(&row));
+                let earlier = at.map(|at| aged(&self.known.remove(at), now)).filter(|it| it.series == row.series);
                 if self.known.len() >= BACKUPS_MAX {
                     return None;
                 }
-                if row.has_been_current == 0 {
-                    let earlier = replaced.iter().filter(|(it, _)| it.series == row.series);
-                    row.lag_ms = earlier.map(|known| aged(known, now).lag_ms).fold(row.lag_ms, u64::max);
+                if let Some(earlier) = earlier.filter(|_| row.has_been_current == 0) {
+                    row.lag_ms = row.lag_ms.max(earlier.lag_ms);
                 }
                 self.known.push((row, now));
-                Some(!matches!(replaced[..], [(known, _)] if known.is_at(&row) && known.series == row.series))
+                Some(earlier.is_none())
             }
         }
     }
@@ -184,16 +179,21 @@ mod tests {
     }
 
     #[test]
-    fn lag_outlasts_restarts_and_moves_of_a_backup() {
-        let mut roster = BackupRoster::new(at(0), vec![backup(1, "/a", 7)], false);
-        let mut moved = backup(3, "/b", 7);
-        moved.has_been_current = 0;
+    fn lag_outlasts_restarts_of_a_backup() {
+        let mut roster = BackupRoster::new(at(0), vec![backup(3, "/a", 7)], false);
         for seconds in [10, 20, 31] {
-            roster.change(at(seconds), BackupChange::Report, moved);
+            roster.change(at(seconds), BackupChange::Report, BackupRow { has_been_current: 0, ..backup(3, "/a", 7) });
         }
         assert_eq!(problems(&roster, 31), [NodeSet::default(), only(3)]);
-        roster.change(at(32), BackupChange::Report, backup(3, "/b", 7));
+        roster.change(at(32), BackupChange::Report, backup(3, "/a", 7));
         assert_eq!(problems(&roster, 40), [NodeSet::default(); 2]);
+    }
+
+    #[test]
+    fn running_copy_does_not_stand_for_its_dead_original() {
+        let mut roster = BackupRoster::new(at(0), vec![backup(1, "/a", 7)], false);
+        roster.change(at(30), BackupChange::Report, backup(3, "/b", 7));
+        assert_eq!(problems(&roster, 30), [only(1), NodeSet::default()]);
     }
 
     #[test]

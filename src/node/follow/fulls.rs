@@ -141,9 +141,13 @@ impl FullBackups {
     pub(super) fn audit(&mut self, last: &StepSummary) {
         if let Some((full, thread)) = self.auditing.take_if(|(_, thread)| thread.is_finished())
             && let Ok(Err(what)) = thread.join()
-            && last.full == Some(full)
         {
-            self.give_up(full, &what);
+            if last.full == Some(full) {
+                self.give_up(full, &what);
+            } else {
+                // The newer full backup may share the damaged file.
+                self.audit_at = Instant::now();
+            }
         }
         if Instant::now() >= self.look_at {
             self.look_for_files(last);

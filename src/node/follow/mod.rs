@@ -59,6 +59,8 @@ struct BackupFollower {
     early: Option<OpenStep>,
     /// Whether the next step cannot continue the last step.
     is_broken: bool,
+    /// Whether the last step has failed for the cluster's sake, and not for the disk's.
+    is_cluster_silent: bool,
     figures: SharedFigures,
     problems: StaleLog,
 }
@@ -97,7 +99,7 @@ pub fn follow(
             Err(StepFailure::Passing(what)) => follower.problems.report(what),
             Err(failure) => return Err(failure.into_error(directory)),
         };
-        if let Some(window) = &mut follower.window {
+        if let Some(window) = follower.window.as_mut().filter(|_| !follower.is_cluster_silent) {
             window.advance(&follower.last, follower.fulls.followed_ms());
         }
         if !has_more {
@@ -147,6 +149,7 @@ impl BackupFollower {
             complete_at,
             early: None,
             is_broken: number == 0,
+            is_cluster_silent: false,
             figures,
             problems: StaleLog::default(),
             last,
@@ -163,6 +166,10 @@ impl BackupFollower {
 
     /// Adds a step if there is any news, or the last step is `idle_max` old. Returns whether more entries wait.
     fn step(&mut self, idle_max: Duration) -> Result<bool, StepFailure> {
+        self.is_cluster_silent = false;
+        if let Some(published) = self.target.find_published(&self.last)? {
+            self.on_step(published, 0);
+        }
         let early = self.early.take().filter(|_| !self.is_broken);
         self.target.prepare_step(&self.last)?;
         self.fulls.collect();
@@ -170,11 +177,11 @@ impl BackupFollower {
         self.figures.lock().failed_fulls = self.fulls.failures;
         let asked_at = Instant::now();
         let asked_ms = self.fulls.followed_ms();
-        let (mut next, ends) = self.plan_step(asked_ms)?;
+        let (mut next, ends) = self.plan_step(asked_ms).inspect_err(|_| self.is_cluster_silent = true)?;
         let idle = Duration::from_millis(next.followed_ms - self.last.followed_ms);
         let has_news = ends.are_after(&next.last);
         let is_quiet = ends.doubt.is_none() && !has_news;
-        let has_jumped = StepSpan { step: &self.last, next: Some(&next) }.jump_ms() != 0;
+        let has_jumped = StepSpan { step: &self.last, next: Some(&next) }.is_uneven();
         let is_due = self.is_broken
             || next.table_event != self.last.table_event
             || next.kept_from != self.last.kept_from
@@ -217,6 +224,7 @@ impl BackupFollower {
             quiet_ms: self.quiet_ms,
             period_ms: self.period.as_millis() as u64,
             rising_from: 0,
+            boot: crate::os::boot::boot_time(),
         };
         next.set_time(&self.last, wall_ms, followed_ms, clock);
         if self.is_broken {
@@ -228,7 +236,7 @@ impl BackupFollower {
         if cluster.level == ClusterLevel::Own {
             self.target.begin_run(next.number);
         }
-        if self.last.number > 0 && self.target.series().is_format_5(next.number) {
+        if self.last.number > 0 && self.target.series().is_format_5(self.last.number) {
             self.reporter.begin(self.copier.current_options());
         }
         self.fulls.review_tables(&mut next, cluster.diverged);
@@ -264,25 +272,29 @@ impl BackupFollower {
         self.target.check_place()?;
         self.fulls.adopt(&mut next);
         let len_bytes = writer.pieces_bytes;
-        let result = writer.finish(&self.target, &mut next, &self.last);
-        // A file that has got its name must not be replaced.
-        if result.is_ok() || self.target.work().exists() && self.target.series().step_path(next.number).exists() {
-            if self.fulls.is_sound(&next) && !self.fulls.is_sound(&self.last) {
-                log_info(format_args!("the backup can restore the moments from {} on", Moment::Time(next.time())));
-            }
-            if next.doubted_through == next.number && next.full.is_some() {
-                let why = "an engine that has saved them has diverged or got a resync";
-                log(Level::Warning, format_args!("the backup's tables may be wrong, so a full backup follows: {why}"));
-            }
-            self.is_broken = false;
-            self.quiet_ms = None;
-            if next.is_complete() {
-                self.complete_at = next.time();
-            }
-            self.fulls.on_step(&next, len_bytes, self.copier.current_options());
-            self.last = next;
+        writer.finish(&self.target, &mut next, &self.last)?;
+        self.copier.forget_bases();
+        self.on_step(next, len_bytes);
+        Ok(())
+    }
+
+    /// Continues after a step that has got its name.
+    fn on_step(&mut self, step: StepSummary, len_bytes: u64) {
+        if self.fulls.is_sound(&step) && !self.fulls.is_sound(&self.last) {
+            log_info(format_args!("the backup can restore the moments from {} on", Moment::Time(step.time())));
         }
-        result
+        if step.doubted_through == step.number && step.full.is_some() {
+            let why = "an engine that has saved them has diverged or got a resync";
+            log(Level::Warning, format_args!("the backup's tables may be wrong, so a full backup follows: {why}"));
+        }
+        self.is_broken = false;
+        self.quiet_ms = None;
+        self.early = None;
+        if step.is_complete() {
+            self.complete_at = step.time();
+        }
+        self.fulls.on_step(&step, len_bytes, self.copier.current_options());
+        self.last = step;
     }
 
     /// Gives up the entries after the last step. Returns true, because the next step need not wait.

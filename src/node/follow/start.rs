@@ -7,7 +7,7 @@ use super::pauses::{StaleLog, reaches};
 use super::steps::{DEADLINE, StepCopier, StepFailure};
 use crate::backup::BackupError;
 use crate::backup::series::{LockedSeries, RunId};
-use crate::client::ContinuousBackup;
+use crate::client::{ContinuousBackup, name_backup};
 use crate::config::Config;
 use crate::os::shell::shell_word;
 use crate::types::ClusterLevel;
@@ -53,8 +53,8 @@ pub(super) fn await_admission(
             Ok(None) if is_empty && waiting_since.get_or_insert(asked_at).elapsed() < LEVEL_WAIT && !must_stop() => {}
             Ok(None) => return Ok(ClusterLevel::Last),
             Ok(Some(known)) => {
-                if let Some(first) = known.first().filter(|_| is_empty && !options.is_new) {
-                    return Err(refuse_empty(target, first));
+                if !options.is_new {
+                    check_known(config, target, &known, is_empty).map_err(BackupError::Unsuitable)?;
                 }
                 let Some(rival) = known.iter().find(|it| it.node != config.node_id() && is_writing(it, target)) else {
                     return Ok(ClusterLevel::Own);
@@ -79,15 +79,32 @@ fn is_writing(backup: &ContinuousBackup, target: &LockedSeries) -> bool {
     backup.silence < RIVAL_SILENCE && target.work_of(RunId { series: backup.series, run: backup.run }).exists()
 }
 
-fn refuse_empty(target: &LockedSeries, known: &ContinuousBackup) -> BackupError {
+/// Refuses a directory that may lie below the mount point of a known backup.
+fn check_known(
+    config: &Config,
+    target: &LockedSeries,
+    known: &[ContinuousBackup],
+    is_empty: bool,
+) -> Result<(), String> {
     let directory = target.series().directory;
-    BackupError::Unsuitable(format!(
-        "{} is empty, but the cluster knows a continuous backup in {} beside node {}. If the backup's disk is not \
-         mounted, mount it. To begin a further backup, add --new. If the known backup is lost, run `plimsoll backup {} \
-         --retire --node {2}` first",
-        directory.display(),
-        known.directory,
-        known.node,
-        shell_word(&known.directory)
-    ))
+    let own = ContinuousBackup::from(&name_backup(config.node_id(), &directory));
+    let here = known.iter().find(|it| (it.node, &it.directory) == (own.node, &own.directory));
+    let (found, rival) = if is_empty {
+        ("is empty", here.or_else(|| known.iter().max_by_key(|it| it.silence)))
+    } else {
+        ("has another backup", here.filter(|it| it.series != target.run.series))
+    };
+    let Some(ContinuousBackup { node, directory: place, silence, .. }) = rival else { return Ok(()) };
+    let further = if is_empty { " To begin a further backup, add --new." } else { "" };
+    let mut what = format!(
+        "{} {found}, but the cluster knows a continuous backup in {place} beside node {node}. If the backup's disk is \
+         not mounted, mount it.{further}",
+        directory.display()
+    );
+    if here.is_some() || *silence >= RIVAL_SILENCE {
+        let place = shell_word(place);
+        what += &format!(" If the known backup is lost, run `plimsoll backup {place} --retire --node {node}` first.");
+    }
+    what.pop();
+    Err(what)
 }

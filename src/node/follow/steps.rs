@@ -119,6 +119,7 @@ pub(super) struct StepCopier {
     review_at: Instant,
     /// The newest base of each shard: its first index, and its record until a step has it.
     bases: BTreeMap<usize, (Index, Vec<u8>)>,
+    has_copied_bases: bool,
     /// The length of each shard's entries in the last step.
     lengths: Vec<u64>,
     /// The shards with entries since their base was asked for, and the idle shard whose base comes next.
@@ -137,6 +138,7 @@ impl StepCopier {
             node: config.node_id(),
             review_at: Instant::now(),
             bases: BTreeMap::new(),
+            has_copied_bases: false,
             lengths: Vec::new(),
             moved: BTreeSet::new(),
             next_base: 0,
@@ -236,10 +238,9 @@ impl StepCopier {
         self.lengths.clone_from(&step.lengths);
         self.moved.extend((0..before.len()).filter(|at| summary.last[*at] > before[*at]));
         // A base must follow the entries that have let the log drop others. The confirmed ends include them.
-        if ends.doubt.is_none() && !ends.are_after(&summary.last) {
-            for (_, base) in self.bases.values_mut().filter(|(_, base)| !base.is_empty()) {
-                step.writer.append(&std::mem::take(base))?;
-            }
+        self.has_copied_bases = ends.doubt.is_none() && !ends.are_after(&summary.last);
+        for (_, base) in self.bases.values().filter(|(_, base)| self.has_copied_bases && !base.is_empty()) {
+            step.writer.append(base)?;
         }
         summary.charters.resize(before.len(), Default::default());
         for at in (0..before.len()).filter(|at| is_review || reads_all_charters || summary.last[*at] > before[*at]) {
@@ -250,6 +251,13 @@ impl StepCopier {
             }
         }
         Ok(failure)
+    }
+
+    /// Notes that the step of the last [`StepCopier::copy`] is durable.
+    pub(super) fn forget_bases(&mut self) {
+        if self.has_copied_bases {
+            self.bases.values_mut().for_each(|(_, base)| base.clear());
+        }
     }
 
     /// Spreads reads over a period, for the shards that were busy in the last step. One burst at its end would delay

@@ -5,13 +5,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ring::digest::{Context, SHA256};
 
 use super::directory::{RestoredDirectory, check_founder, describe_refusal, has_cluster};
 use super::log_writer::write_log;
 use crate::backup::complete_checkpoint;
+use crate::backup::series::SharedFiles;
 use crate::checkpoint::{AtPath as _, CheckpointStore, MANIFEST, Manifest, RESERVED_NAMES};
 use crate::config::{Config, ConfigError, invalid};
 use crate::log::Reclaim;
@@ -62,10 +63,11 @@ impl Node {
         }
         let checkpoint = complete_checkpoint(directory).map_err(ImportError::Database)?;
         let directory = checkpoint.as_deref().unwrap_or(directory);
-        let files = list_files(directory)?;
-        check_checkpoint(directory, config)?;
+        let shared = check_checkpoint(directory, config)?;
+        let files = list_files(directory, &shared)?;
         let target = RestoredDirectory::begin(config).map_err(describe_refusal).map_err(ImportError::Storage)?;
-        let imported = fill(directory, &files, config, target.store, may_format).inspect_err(|_| target.abandon())?;
+        let imported =
+            fill(directory, &shared, &files, config, target.store, may_format).inspect_err(|_| target.abandon())?;
         let checksum = ((imported.id >> 48) as u16).max(1);
         target.finish(config, checksum).map_err(ImportError::storage)?;
         Ok(imported)
@@ -89,42 +91,42 @@ fn read_manifest(directory: &Path) -> Option<Manifest> {
     Manifest::decode(&fs::read_to_string(path).ok()?).ok()
 }
 
-/// Checks the files against their manifest, if the directory is a checkpoint.
-fn check_checkpoint(directory: &Path, config: &Config) -> Result<(), ImportError> {
-    let Some(manifest) = read_manifest(directory) else { return Ok(()) };
+/// Checks the files against their manifest, if the directory is a checkpoint. Returns the name and the place of each
+/// file that a continuous backup keeps outside the directory.
+fn check_checkpoint(directory: &Path, config: &Config) -> Result<Vec<(String, PathBuf)>, ImportError> {
+    let Some(manifest) = read_manifest(directory) else { return Ok(Vec::new()) };
     if manifest.cluster == config.cluster_id() {
         let what = "is the name of the checkpoint's cluster; give the new cluster another name, so that nodes and \
                     clients of the two never mix";
         return Err(ImportError::Config(invalid("cluster", what)));
     }
-    let damage = manifest.find_damage(directory, |_| true, &mut |_| true);
-    match damage.map_err(|error| ImportError::unreadable(directory, &error))? {
-        Some(what) => Err(ImportError::Database(format!(
-            "the checkpoint {} is damaged: {what}; import another copy",
-            directory.display()
-        ))),
-        None => Ok(()),
-    }
+    let paths = SharedFiles::beside(&directory.join("..")).locate(directory, &manifest).map_err(|what| {
+        ImportError::Database(format!("the checkpoint {} is damaged: {what}; import another copy", directory.display()))
+    })?;
+    let files = manifest.files.into_iter().map(|file| file.name).zip(paths);
+    Ok(files.filter(|(name, path)| *path != directory.join(name)).collect())
 }
 
 /// A file of the database, as it was before the copy.
 #[derive(Debug, PartialEq, Eq)]
 struct DatabaseFile {
     name: String,
+    path: PathBuf,
     len_bytes: u64,
     modified: Option<std::time::SystemTime>,
 }
 
 /// Returns the files of a database by name. Fails if one cannot be opened, or cannot be part of a checkpoint.
 /// Leaves out Plimsoll's own files of a checkpoint, which describe the log of another cluster.
-fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
+fn list_files(directory: &Path, shared: &[(String, PathBuf)]) -> Result<Vec<DatabaseFile>, ImportError> {
     let is_checkpoint = read_manifest(directory).is_some();
     let mut files = Vec::new();
-    for entry in fs::read_dir(directory).map_err(|error| ImportError::unreadable(directory, &error))? {
-        let entry = entry.map_err(|error| ImportError::unreadable(directory, &error))?;
-        let path = entry.path();
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries.map_err(|error| ImportError::unreadable(directory, &error))?;
+    let own = entries.iter().map(|entry| (entry.file_name(), entry.path()));
+    for (name, path) in own.chain(shared.iter().map(|(name, path)| (name.into(), path.clone()))) {
         let refused = |what: &str| ImportError::Database(format!("{path:?} {what}"));
-        let Some(name) = entry.file_name().into_string().ok().filter(|name| !name.contains('\n')) else {
+        let Some(name) = name.into_string().ok().filter(|name| !name.contains('\n')) else {
             return Err(refused("has a name that is not one line of UTF-8; rename it"));
         };
         if RESERVED_NAMES.contains(&name.as_str()) {
@@ -138,7 +140,7 @@ fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
             return Err(refused("is no regular file; give a directory with only the files that `load` reads"));
         }
         File::open(&path).map_err(|error| ImportError::unreadable(&path, &error))?;
-        files.push(DatabaseFile { name, len_bytes: found.len(), modified: found.modified().ok() });
+        files.push(DatabaseFile { name, path, len_bytes: found.len(), modified: found.modified().ok() });
     }
     if files.is_empty() {
         let remedy = "give the database's files, or run `plimsoll create --empty` for empty tables";
@@ -151,30 +153,36 @@ fn list_files(directory: &Path) -> Result<Vec<DatabaseFile>, ImportError> {
 /// Writes the checkpoint and the logs. Formats no device before all files are copied.
 fn fill(
     directory: &Path,
+    shared: &[(String, PathBuf)],
     files: &[DatabaseFile],
     config: &Config,
     store: StoreId,
     may_format: bool,
 ) -> Result<ImportedDatabase, ImportError> {
     let claims = ClaimedDevices::claim_again(config, may_format, store).map_err(ImportError::storage)?;
-    let id = write_checkpoint(directory, files, config)?;
+    let id = write_checkpoint(directory, shared, files, config)?;
     let devices = claims.open(config, store).map_err(ImportError::storage)?;
     write_logs(config, &devices).map_err(ImportError::Storage)?;
     Ok(ImportedDatabase { id, files: files.len(), bytes: files.iter().map(|file| file.len_bytes).sum() })
 }
 
 /// Returns the id of the copied files.
-fn write_checkpoint(directory: &Path, files: &[DatabaseFile], config: &Config) -> Result<u64, ImportError> {
+fn write_checkpoint(
+    directory: &Path,
+    shared: &[(String, PathBuf)],
+    files: &[DatabaseFile],
+    config: &Config,
+) -> Result<u64, ImportError> {
     let mut covered = vec![Index::ZERO; config.shards as usize];
     covered[REGISTRY_SHARD.0 as usize] = IMPORTED.index;
     let store = CheckpointStore::new(config.checkpoints());
     let writer = store.begin(config.cluster_id(), covered).map_err(ImportError::storage)?;
     let mut digest = Context::new(&SHA256);
-    for DatabaseFile { name, len_bytes, .. } in files {
+    for DatabaseFile { name, path, len_bytes, .. } in files {
         digest.update(format!("{len_bytes} {name}\n").as_bytes());
-        copy(&directory.join(name), &writer.path().join(name), &mut digest)?;
+        copy(path, &writer.path().join(name), &mut digest)?;
     }
-    if list_files(directory)? != files {
+    if list_files(directory, shared)? != files {
         let remedy = "stop the program that writes there, and import again";
         return Err(ImportError::Database(format!("{} has changed during the import; {remedy}", directory.display())));
     }

@@ -135,6 +135,13 @@ impl RestorePlan {
         least.map_err(|error| BackupError::Unsuitable(error.to_string()))
     }
 
+    /// Returns whether the image fits the node's logs. If they have less than [`RestorePlan::enough_mib`], it makes a
+    /// trial that reads the whole backup and writes nothing.
+    pub fn fits(&self) -> bool {
+        let raise = self.image.catalog.as_ref().and_then(AlignedCatalog::raise_offsets);
+        ClaimedDevices::peek(&self.config).is_ok_and(|devices| rehearse(self, &devices, raise.as_ref()).is_ok())
+    }
+
     /// Lets [`RestorePlan::write`] restore the image in spite of its [losses](BackupImage::losses).
     pub fn accept_loss(&mut self) {
         self.is_loss_accepted = true;
@@ -250,7 +257,8 @@ fn fill(plan: &RestorePlan, store: StoreId, may_format: bool) -> Result<(), Stri
     let raise = image.catalog.as_ref().and_then(AlignedCatalog::raise_offsets);
     let raise = raise.as_ref();
     if may_format && !claims.are_blank() {
-        check_overwrite(plan, &claims, raise).map_err(|what| format!("no device was changed, because {what}"))?;
+        // A used device may hold the only better copy of the data.
+        rehearse(plan, &claims, raise).map_err(|what| format!("no device was changed, because {what}"))?;
     }
     image.checkpoint().map_or(Ok(()), |checkpoint| restore_checkpoint(image, &checkpoint, config))?;
     let borrowed = borrowed_segments(image, config);
@@ -274,16 +282,13 @@ fn describe_failure(plan: &RestorePlan, failure: RestoreFailure) -> String {
     }
 }
 
-/// Checks that the restore will succeed, because a used device may hold the only better copy of the data.
-fn check_overwrite(
-    plan: &RestorePlan,
-    claims: &ClaimedDevices,
-    raise: Option<&(ShardId, Vec<u8>)>,
-) -> Result<(), String> {
+/// Checks that the logs have room for the restore.
+fn rehearse(plan: &RestorePlan, claims: &ClaimedDevices, raise: Option<&(ShardId, Vec<u8>)>) -> Result<(), String> {
     let RestorePlan { image, config, .. } = plan;
     for lane in (0..config.lanes).map(LaneId) {
         let mib = claims.formatted_mib(config, lane).map_err(|error| error.to_string())?;
         if mib < plan.enough_mib {
+            let mib = borrowed_segments(image, config).map_or(mib, |segments| segments * config.log.segment_mib);
             rehearse_log(config, lane, mib, claims.block_bytes(), |shard| Ok(open_raised(image, shard, raise)))
                 .map_err(|failure| describe_failure(plan, failure))?;
         }

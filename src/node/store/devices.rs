@@ -90,7 +90,7 @@ impl ClaimedDevices {
         Ok(ClaimedDevices(claims))
     }
 
-    /// Looks at devices that may be in use, for [`ClaimedDevices::formatted_mib`] only.
+    /// Looks at devices that may be in use, only for their sizes.
     pub(crate) fn peek(config: &Config) -> Result<ClaimedDevices, DiskError> {
         let devices = config.log.device.0.iter().map(|path| Ok((ClaimedDevice::peek(path)?, DeviceAction::Open)));
         devices.collect::<Result<_, DiskError>>().map(ClaimedDevices)

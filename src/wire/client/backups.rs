@@ -36,7 +36,7 @@ pub enum BackupChange {
 pub(crate) struct BackupRow {
     /// The node beside which it runs.
     pub(crate) node: u32,
-    /// The random ids of its files, and of its process.
+    /// The random ids of its files, and of its process. The process is 0 if it has not reported since the node's start.
     pub(crate) series: u32,
     pub(crate) run: u32,
     /// In a report: 0 if the process has never had all commits. It knows only a part of its lag then.

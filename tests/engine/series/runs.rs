@@ -271,3 +271,60 @@ fn held_cluster_gets_format_4_and_the_series_goes_on_after_the_rise() {
     assert_eq!(on(&restore(&series, &format!("--through {}", Moment::Time(held))), 0, "read"), "held\n");
     assert_eq!(on(&restore(&series, ""), 0, "read"), "held\nrisen\n");
 }
+
+#[test]
+fn old_series_below_the_mount_point_is_refused() {
+    let mut lost = plain("runs-below");
+    start(&mut lost);
+    let [series, old] = ["series", "old"].map(|name| lost.directory().join(name));
+    for (option, away) in [("", &old), ("--new", &lost.directory().join("unmounted"))] {
+        let follower = follow(&lost, &series, option);
+        append_followed(&lost, &series, &format!("record{option}"));
+        drop(follower);
+        fs::rename(&series, away).unwrap();
+    }
+    fs::rename(&old, &series).unwrap();
+    let mut refused = follow(&lost, &series, "");
+    wait_for("the refusal", || messages(&series).contains("has another backup"));
+    assert_eq!(refused.wait().unwrap().code(), Some(2));
+}
+
+#[test]
+fn writer_stops_although_its_work_directory_has_returned() {
+    let mut lost = plain("runs-fenced");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let mut follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "one");
+    let work = fs::read_dir(series.join("unfinished")).unwrap().next().unwrap().unwrap().path();
+    fs::create_dir(series.join("unfinished/run-of-another-writer")).unwrap();
+    signal(&follower, Signal::STOP);
+    fs::rename(&work, lost.directory().join("deleted")).unwrap();
+    fs::create_dir(&work).unwrap();
+    signal(&follower, Signal::CONT);
+    wait_for("the stop", || messages(&series).contains("another backup has taken over"));
+    assert_eq!(follower.wait().unwrap().code(), Some(2));
+}
+
+#[test]
+fn step_whose_publication_seems_to_fail_is_continued() {
+    let mut lost = plain("runs-unsure");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "first");
+    drop(follower);
+    let arguments =
+        format!("backup --follow --every 50ms {} --config {}", series.display(), lost.config_path(NODE).display());
+    // One flush is for a step, and the next for its directory, so both kinds fail.
+    let options = "-e trace=fsync -e inject=fsync:error=EIO:when=6+5";
+    let Some(mut command) = traced(options, &lost.directory().join("trace"), &arguments) else { return };
+    let _follower = KillOnDrop(command.stderr(File::create(series.with_extension("log")).unwrap()).spawn().unwrap());
+    let mut expected = "first\n".to_owned();
+    for record in 0..10 {
+        append_followed(&lost, &series, &record.to_string());
+        expected += &format!("{record}\n");
+    }
+    assert!(messages(&series).contains("/steps/") && !messages(&series).contains("gap"), "{}", messages(&series));
+    assert_eq!(plimsoll(0, &format!("read --backup {}", series.display())), expected);
+}

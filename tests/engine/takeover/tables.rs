@@ -9,7 +9,7 @@ use plimsoll::types::{LaneId, Stamp, Timestamp};
 use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, start_with_sockets};
 use super::saves::overview;
 use super::{LONG_BYTES, small};
-use crate::series::{await_moments, files, follow, fulls, messages, plimsoll};
+use crate::series::{await_moments, copy_series, files, follow, fulls, messages, plimsoll};
 use crate::support::{temp_dir, wait_for};
 use crate::*;
 
@@ -44,6 +44,12 @@ fn commit_followed(members: &[Member], series: &Path, count: usize) -> Stamp {
     let last = commit(members, 0, count, LONG_BYTES)[count - 1];
     await_moments(series, |list| list.ranges.iter().flat_map(|range| &range.stamps).any(|it| *it.end() >= last));
     last
+}
+
+fn copy_without_work(series: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    let parts = fs::read_dir(series).unwrap().map(|entry| entry.unwrap().path());
+    parts.filter(|part| !part.ends_with("unfinished")).for_each(|part| copy_series(&part, to));
 }
 
 fn ballasts(series: &Path) -> Vec<PathBuf> {
@@ -125,6 +131,8 @@ fn stamp_keeps_all_that_precedes_the_next_transaction() {
     let series = lost.directory().join("series");
     let _follower = follow(&lost, &series, "");
     let right = commit_followed(&members, &series, 1);
+    let early = lost.directory().join("early");
+    copy_without_work(&series, &early);
     on(&lost, "kv put before it --shard 2");
     let wrong = commit_followed(&members, &series, 1);
     on(&lost, "kv put after it --shard 2");
@@ -136,6 +144,35 @@ fn stamp_keeps_all_that_precedes_the_next_transaction() {
         assert_equal_tables(&members, 1);
         assert_eq!(on(&new, "kv list --shard 2 --timeout 60"), "before it\n");
     }
+    let open = |series| BackupImage::open(series, Some(Moment::Stamp(right))).unwrap();
+    assert!(open(&series).omissions.is_empty());
+    assert!(matches!(&open(&early).omissions[..], [what] if what.contains("this backup ends at")));
+    let has_key = |step: &PathBuf| fs::read(step).unwrap().windows(6).any(|it| it == b"before");
+    fs::remove_file(files(&series.join("steps")).into_iter().find(has_key).unwrap()).unwrap();
+    assert!(matches!(&open(&series).losses[..], [what] if what.contains("may lack commits")));
+}
+
+#[test]
+fn stamp_comes_from_the_line_whose_steps_have_it() {
+    let lost = with_streams("tables-lines", small(1, 2));
+    let members = [Member::start(&lost, 1, |options| options.streams = 1)];
+    wait_for("the level", || overview(&lost).way_back().release.is_none());
+    let [series, archive] = ["series", "archive"].map(|name| lost.directory().join(name));
+    let [right, _] = [("", "kept"), ("--new", "later")].map(|(option, value)| {
+        on(&lost, &format!("kv put key {value} --shard 1"));
+        let follower = follow(&lost, &series, option);
+        await_moments(&series, |list| !list.ranges.is_empty());
+        let stamp = commit_followed(&members, &series, 1);
+        commit_followed(&members, &series, 1);
+        drop(follower);
+        copy_without_work(&series, &archive);
+        fs::remove_dir_all(&series).unwrap();
+        stamp
+    });
+    let new = with_streams("tables-lines-new", small(1, 2));
+    on(&new, &format!("restore {} --through {right}", archive.display()));
+    let _member = Member::start(&new, 1, |options| options.streams = 1);
+    assert_eq!(on(&new, "kv list --shard 1 --timeout 60"), "key kept\n");
 }
 
 #[test]
@@ -170,20 +207,16 @@ fn series_doubts_a_checkpoint_whose_author_diverges_beside_another_node() {
 fn series_of_format_5_restores() {
     let scratch = temp_dir();
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/series-format-5.tar.gz");
-    assert!(
-        std::process::Command::new("tar")
-            .arg("-xf")
-            .arg(archive)
-            .arg("-C")
-            .arg(scratch.path())
-            .status()
-            .unwrap()
-            .success()
-    );
+    let unpacked = std::process::Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(scratch.path()).status();
+    assert!(unpacked.unwrap().success());
     let series = scratch.path().join("series");
     plimsoll(0, &format!("backup --verify {}", series.display()));
     assert!(fulls(&series).len() > 1 && ballasts(&series).len() == 1);
     let new = with_streams("tables-fixture", small(1, 2));
     on(&new, &format!("restore {}", series.display()));
     assert_equal_tables(&start(&new, 0), 12);
+
+    let imported = with_streams("tables-fixture-import", small(1, 2));
+    on(&imported, &format!("import {}/checkpoint", fulls(&series).pop().unwrap().display()));
+    assert_eq!(ballasts(&imported.config(NODE).data_dir).len(), 1);
 }

@@ -79,7 +79,11 @@ pub(crate) fn restore(arguments: &RestoreArguments) -> Result<CommandResult, Com
     if arguments.dry_run {
         let loss = image.check_losses().err().filter(|_| !arguments.accept_loss);
         loss.iter().for_each(|loss| print_error(&loss.to_string()));
-        return Ok(if is_enough && loss.is_none() { CommandResult::Passed } else { CommandResult::Failed });
+        let fits = is_enough || with_progress("trying the smaller log", || plan.fits());
+        if fits && !is_enough {
+            print_line("a trial shows that the backup fits this node all the same");
+        }
+        return Ok(if fits && loss.is_none() { CommandResult::Passed } else { CommandResult::Failed });
     }
     let content = describe(&image.backup);
     with_progress(&format!("restoring {content}"), || plan.write(arguments.format)).map_err(CommandError::new)?;
