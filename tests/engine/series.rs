@@ -415,14 +415,13 @@ fn deleted_files_are_followed_by_a_full_backup() {
 }
 
 #[test]
-fn backup_outlasts_a_removal_of_empty_directories() {
+fn backup_outlasts_a_removal_of_its_unfinished_files() {
     let mut lost = plain("series-tidied");
     start(&mut lost);
     let series = lost.directory().join("series");
     let _follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "before");
-    let work = work_directory(&series);
-    wait_for("the removal", || fs::remove_dir(&work).is_ok() && fs::remove_dir(series.join("unfinished")).is_ok());
+    wait_for("the removal", || fs::remove_dir_all(series.join("unfinished")).is_ok());
     append_followed(&lost, &series, "after");
 }
 

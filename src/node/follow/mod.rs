@@ -182,7 +182,9 @@ impl BackupFollower {
         let has_news = ends.are_after(&next.last);
         let is_quiet = ends.doubt.is_none() && !has_news;
         let has_jumped = StepSpan { step: &self.last, next: Some(&next) }.is_uneven();
+        let series = self.target.series();
         let is_due = self.is_broken
+            || series.is_format_5(next.number) != series.is_format_5(self.last.number)
             || next.table_event != self.last.table_event
             || next.kept_from != self.last.kept_from
             || self.fulls.wants_step(&self.last)

@@ -296,7 +296,7 @@ fn writer_stops_although_its_work_directory_has_returned() {
     let series = lost.directory().join("series");
     let mut follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "one");
-    let work = fs::read_dir(series.join("unfinished")).unwrap().next().unwrap().unwrap().path();
+    let work = work_directory(&series);
     fs::create_dir(series.join("unfinished/run-of-another-writer")).unwrap();
     signal(&follower, Signal::STOP);
     fs::rename(&work, lost.directory().join("deleted")).unwrap();
@@ -316,8 +316,8 @@ fn step_whose_publication_seems_to_fail_is_continued() {
     drop(follower);
     let arguments =
         format!("backup --follow --every 50ms {} --config {}", series.display(), lost.config_path(NODE).display());
-    // One flush is for a step, and the next for its directory, so both kinds fail.
-    let options = "-e trace=fsync -e inject=fsync:error=EIO:when=6+5";
+    // The flushes alternate between a step and its directory, so the directory's flush soon fails again and again.
+    let options = "-e trace=fsync -e inject=fsync:error=EIO:when=6+4";
     let Some(mut command) = traced(options, &lost.directory().join("trace"), &arguments) else { return };
     let _follower = KillOnDrop(command.stderr(File::create(series.with_extension("log")).unwrap()).spawn().unwrap());
     let mut expected = "first\n".to_owned();
