@@ -47,7 +47,8 @@ samples = []
 
 def new_cluster():
     directory = Path(tempfile.mkdtemp(prefix="bank-", dir=arguments.directory))
-    clusters.append(example.Cluster(arguments.bank, arguments.plimsoll, directory, THREADS, LOAD, directory / "answers"))
+    answers = directory / "answers"
+    clusters.append(example.Cluster(arguments.bank, arguments.plimsoll, directory, THREADS, LOAD, answers))
     return clusters[-1]
 
 
@@ -162,7 +163,8 @@ def run_with_faults(cluster):
 
 
 def bytes_in(directory):
-    return sum(path.stat().st_size for path in directory.rglob("*") if "unfinished" not in path.parts and path.is_file())
+    finished = (path for path in directory.rglob("*") if "unfinished" not in path.parts)
+    return sum(path.stat().st_size for path in finished if path.is_file())
 
 
 def restore(archive, moment, answers, nodes):
