@@ -247,11 +247,8 @@ impl Simulator {
             (0..simulator.plan.nodes).filter(hangs).find_map(|node| is_leader(node).map(|shard| (node, shard)))
         };
         let until_ns = self.env.borrow().now_ns + TRANSFER_TIMEOUTS * self.plan.election_ns;
-        let has_left = |simulator: &mut Simulator| leads(simulator).is_none();
-        // A node with a full log can take over only after its next checkpoint.
         if leads(self).is_some()
-            && !self.run_until(until_ns, has_left)
-            && !self.checkpoint_wait_ns().is_some_and(|wait_ns| self.run_until(until_ns + wait_ns, has_left))
+            && !self.run_until(until_ns, |simulator| leads(simulator).is_none())
             && let Some((node, shard)) = leads(self)
         {
             self.env.borrow_mut().oracle.fail(format!(

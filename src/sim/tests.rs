@@ -56,13 +56,6 @@ fn log_is_whole_with_correctable_damage_in_a_hole() {
     assert!(plan.loses_sectors && clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
 }
 
-/// The leader's disk hangs in this run while the logs of its followers are full.
-#[test]
-fn hung_leader_leaves_once_a_follower_has_room() {
-    let plan = Plan::draw(5_444_232_913_893, &Bounds::default());
-    assert!(plan.has_takeover() && clean(plan.seed, &Bounds::default()).counts.checkpoints > 0);
-}
-
 /// An engine of this run is to refuse an origin that needs no load. Later it gets wrong tables and a resync.
 #[test]
 fn injected_refusal_ends_with_its_load() {
