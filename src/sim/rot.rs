@@ -12,10 +12,9 @@ use super::sectors::LostPart;
 use super::simulator::Simulator;
 use super::trace::TraceEvent;
 use crate::io::DiskWrite;
-use crate::log::ClosingMark;
 use crate::log::decay::scrub;
 use crate::log::record::{self, RecordHeader};
-use crate::log::verify::{LogEnd, verify_with};
+use crate::log::verify::{LogEnd, verify};
 use crate::types::{EntryId, Index, ShardId};
 
 /// Length of the header of a batch, and of a record.
@@ -309,11 +308,9 @@ impl Simulator {
                 self.check_salvage(node);
             }
             let options = self.log_options(node);
-            // A running node leaves a flipped bit or dirty padding within a hole to its next start.
-            let disk = &mut SimDisk { env: self.env.clone(), node };
-            let is_strict = !self.plan.loses_sectors;
-            let report = POOL.with(|pool| verify_with(disk, pool, &options, ClosingMark::default(), is_strict));
+            let report = POOL.with(|pool| verify(&mut SimDisk { env: self.env.clone(), node }, pool, &options));
             let end = report.map(|report| report.end);
+            // A running node leaves a flipped bit within a hole to its next start.
             let has_flip = self.plan.loses_sectors && self.env.borrow().flips(node).next().is_some();
             let is_whole = has_flip || matches!(end, Ok(LogEnd::Clean | LogEnd::Torn { .. }));
             if let Some(what) = self.remaining_damage(node).or_else(|| (!is_whole).then(|| format!("{end:?}"))) {

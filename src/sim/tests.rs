@@ -49,13 +49,6 @@ fn checkpoint_waits_for_the_first_digests_of_restarted_engines() {
     assert!(clean(plan.seed, &Bounds::default()).counts.crashes > 0);
 }
 
-/// A misplaced sector of this run dirties only the padding of a batch within a hole.
-#[test]
-fn log_is_whole_with_correctable_damage_in_a_hole() {
-    let plan = Plan::draw(63_748_119_775_286, &Bounds::default());
-    assert!(plan.loses_sectors && clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
-}
-
 /// An engine of this run is to refuse an origin that needs no load. Later it gets wrong tables and a resync.
 #[test]
 fn injected_refusal_ends_with_its_load() {

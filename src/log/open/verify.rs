@@ -111,17 +111,6 @@ pub(crate) fn verify_closed<D: SegmentSource>(
     options: &LogOptions,
     closed: ClosingMark,
 ) -> Result<LogReport, DiskError> {
-    verify_with(disk, pool, options, closed, true)
-}
-
-/// Like [`verify_closed`]. Unless `is_strict`, it passes over damage that a start corrects from the batch itself.
-pub(crate) fn verify_with<D: SegmentSource>(
-    disk: &mut D,
-    pool: &BufferPool,
-    options: &LogOptions,
-    closed: ClosingMark,
-    is_strict: bool,
-) -> Result<LogReport, DiskError> {
     let segments = disk.segments()?.len() as u64;
     let memory = pool.acquire().expect("verifying needs a free chunk");
     let mut shards = Shards::new(&[]);
@@ -129,7 +118,7 @@ pub(crate) fn verify_with<D: SegmentSource>(
     let mut replay = LogReplay::new(Scanner::new(disk, memory, options.identity())?.closed_at(closed), shards, None);
     let mut counts = RecordCounts::default();
     let replayed = replay.run(true, &mut |header, records| counts.add(header.span_bytes(), records));
-    let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end, is_strict)) {
+    let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end)) {
         Ok(found) => found,
         Err(OpenError::Disk(error)) => return Err(error),
         Err(error) => (replay.scanner.next, LogEnd::Corrupt { what: format!("{error}") }),
@@ -144,7 +133,6 @@ pub(crate) fn verify_with<D: SegmentSource>(
 fn judge<D: SegmentSource>(
     replay: &mut LogReplay<'_, D>,
     end: &ReplayEnd,
-    is_strict: bool,
 ) -> Result<(ScanPosition, LogEnd), OpenError> {
     replay.keep_lost_end(end)?;
     if let Some(gap) = replay.find_gap()? {
@@ -163,7 +151,7 @@ fn judge<D: SegmentSource>(
             let log = &replay.shards.logs[replay.shards.position_of(ShardId(header.shard))];
             relies_on(log, header.id(), begin.plus(at)) && !is_whole_in_extent(log, header.id(), &replay.mended)
         };
-        is_strict && batch.damaged.is_empty() || batch.damaged.iter().any(is_needed)
+        batch.damaged.is_empty() || batch.damaged.iter().any(is_needed)
     });
     if let Some((at, first)) = replay.damage.first().filter(|_| has_damaged_batch || !losses.is_empty()) {
         let more = replay.damage.len() - 1;
