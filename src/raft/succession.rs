@@ -22,15 +22,14 @@ pub(crate) enum HandoverReason {
     LogDamaged(Index),
     /// The log's files are gone. The node still serves, because other voters store the entries.
     LogLost,
+    /// The disk finishes no writes. Even a node with a full log or a slow disk serves better.
     DiskStalled,
     /// The disk or the core is slow, but the node serves.
     Slow,
     /// The followers that this leader reaches cannot write.
     Blocked,
     /// The own engine does not lead. It is overdue if it has had its time to begin.
-    NoLeadingEngine {
-        is_overdue: bool,
-    },
+    NoLeadingEngine { is_overdue: bool },
     /// The own engine leads, and another engine has requested the lead.
     EngineRequests,
     /// The own engine leads, and has lagged for long.
@@ -121,6 +120,10 @@ pub(crate) fn successors(
     {
         found.retain(Contender::is_sound);
     }
+    let is_fit = |next: &Contender| next.fitness == Fitness::Fit;
+    if reason == HandoverReason::DiskStalled && found.iter().any(is_fit) {
+        found.retain(is_fit);
+    }
     found.sort_by_key(|next| {
         let engine = (next.has_engine() && next.can_take_over()).then_some((next.is_sound(), next.engine));
         (Reverse(engine), !next.is_responsive, next.fitness, Reverse(next.durable))
@@ -135,7 +138,8 @@ pub(crate) fn is_admitted(reason: HandoverReason, own: &Contender, next: &Conten
     let stays_there = |least: EngineRank| !own.has_engine() || next.engine >= least && !next.has_impaired_lane;
     match reason {
         HandoverReason::Stopping | HandoverReason::Leaving => true,
-        HandoverReason::DiskStalled | HandoverReason::Blocked => is_fit,
+        HandoverReason::DiskStalled => is_fit || next.can_take_over(),
+        HandoverReason::Blocked => is_fit,
         HandoverReason::LogDamaged(entry) => is_fit && next.durable >= entry,
         HandoverReason::LogFull(last) => is_fit && next.durable >= last && stays_there(EngineRank::Saving),
         HandoverReason::Slow | HandoverReason::LogLost => {
@@ -200,6 +204,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn stalled_leader_yields_to_an_impaired_follower_only_as_a_last_resort() {
+        let own = Contender { fitness: Fitness::Stalled, ..voter(1, Ready, true) };
+        let stalled = Contender { fitness: Fitness::Stalled, ..voter(2, Ready, true) };
+        let full = Contender { fitness: Fitness::Impaired, ..voter(3, Ready, true) };
+        assert_eq!(chosen(DiskStalled, own, &[stalled, full]), [3]);
+        assert_eq!(chosen(DiskStalled, own, &[stalled, full, voter(4, Unable, false)]), [4]);
     }
 
     #[test]
