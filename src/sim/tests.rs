@@ -49,6 +49,20 @@ fn checkpoint_waits_for_the_first_digests_of_restarted_engines() {
     assert!(clean(plan.seed, &Bounds::default()).counts.crashes > 0);
 }
 
+/// A misplaced sector of this run dirties only the padding of a batch within a hole.
+#[test]
+fn log_is_whole_with_correctable_damage_in_a_hole() {
+    let plan = Plan::draw(63_748_119_775_286, &Bounds::default());
+    assert!(plan.loses_sectors && clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
+}
+
+/// The leader's disk hangs in this run while the logs of its followers are full.
+#[test]
+fn hung_leader_yields_to_a_follower_with_a_full_log() {
+    let plan = Plan::draw(5_444_232_913_893, &Bounds::default());
+    assert!(plan.has_takeover() && clean(plan.seed, &Bounds::default()).counts.checkpoints > 0);
+}
+
 /// An engine of this run is to refuse an origin that needs no load. Later it gets wrong tables and a resync.
 #[test]
 fn injected_refusal_ends_with_its_load() {

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use crate::io::pool::BufferPool;
 use crate::io::{DiskError, SegmentSource};
 use crate::log::closing_mark::ClosingMark;
+use crate::log::format::batch::BatchHeader;
 use crate::log::format::record;
 use crate::log::open::cases::EndKind;
 use crate::log::open::error::{Gap, OpenError};
@@ -117,8 +118,8 @@ pub(crate) fn verify_closed<D: SegmentSource>(
     shards.adds_shards = true;
     let mut replay = LogReplay::new(Scanner::new(disk, memory, options.identity())?.closed_at(closed), shards, None);
     let mut counts = RecordCounts::default();
-    let replayed = replay.run(true, &mut |header, records| counts.add(header.span_bytes(), records));
-    let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end)) {
+    let replayed = replay.run(true, &mut |header, records| counts.add(header, records));
+    let (at, end) = match replayed.and_then(|end| judge(&mut replay, &end, &counts)) {
         Ok(found) => found,
         Err(OpenError::Disk(error)) => return Err(error),
         Err(error) => (replay.scanner.next, LogEnd::Corrupt { what: format!("{error}") }),
@@ -133,6 +134,7 @@ pub(crate) fn verify_closed<D: SegmentSource>(
 fn judge<D: SegmentSource>(
     replay: &mut LogReplay<'_, D>,
     end: &ReplayEnd,
+    counts: &RecordCounts,
 ) -> Result<(ScanPosition, LogEnd), OpenError> {
     replay.keep_lost_end(end)?;
     if let Some(gap) = replay.find_gap()? {
@@ -151,7 +153,7 @@ fn judge<D: SegmentSource>(
             let log = &replay.shards.logs[replay.shards.position_of(ShardId(header.shard))];
             relies_on(log, header.id(), begin.plus(at)) && !is_whole_in_extent(log, header.id(), &replay.mended)
         };
-        batch.damaged.is_empty() || batch.damaged.iter().any(is_needed)
+        batch.damaged.is_empty() && !is_made_good(batch, &replay.shards, counts) || batch.damaged.iter().any(is_needed)
     });
     if let Some((at, first)) = replay.damage.first().filter(|_| has_damaged_batch || !losses.is_empty()) {
         let more = replay.damage.len() - 1;
@@ -167,6 +169,21 @@ fn judge<D: SegmentSource>(
         (EndKind::Doubtful | EndKind::Damaged | EndKind::Corrupt | EndKind::Version, _) => LogEnd::Corrupt { what },
     };
     Ok((end.at, kind))
+}
+
+/// Returns whether the log has replaced a batch as it replaces a hole: it reads no entry there, and later batches repeat
+/// the batch's bases and all votes. A running node does not restore such a batch.
+fn is_made_good(batch: &MendedBatch, shards: &Shards, counts: &RecordCounts) -> bool {
+    let (begin, sequence) = (BatchRange::new(&batch.header).begin, batch.header.sequence);
+    let is_replaced = |&(at, header): &(usize, record::RecordHeader)| {
+        let Some(later) = counts.shards.get(&header.shard) else { return false };
+        match header.kind() {
+            Some(record::RecordKind::Vote) => true,
+            Some(record::RecordKind::Base) => later.base_sequence > sequence,
+            _ => !relies_on(&shards.logs[shards.position_of(ShardId(header.shard))], header.id(), begin.plus(at)),
+        }
+    };
+    counts.shards.values().all(|shard| shard.vote_sequence > sequence) && batch.records.iter().all(is_replaced)
 }
 
 /// Returns whether the log reads an entry at this position, and has no loose copy to fall back on.
@@ -213,6 +230,10 @@ struct ShardCounts {
     entries_written: u64,
     votes_written: u64,
     payload_bytes: u64,
+    /// The sequence of the last whole batch with a vote.
+    vote_sequence: u64,
+    /// The sequence of the last whole batch with a base.
+    base_sequence: u64,
 }
 
 #[derive(Default)]
@@ -225,16 +246,19 @@ struct RecordCounts {
 
 impl RecordCounts {
     /// Counts a whole batch and its records.
-    fn add(&mut self, span_bytes: usize, records: &[u8]) {
+    fn add(&mut self, batch: &BatchHeader, records: &[u8]) {
         self.batches += 1;
-        self.bytes += span_bytes as u64;
+        self.bytes += batch.span_bytes() as u64;
         for record in record::records(records).flatten() {
             self.records += 1;
             let counts = self.shards.entry(record.header.shard).or_default();
             counts.payload_bytes += record.payload.len() as u64;
             match record.header.kind() {
-                Some(record::RecordKind::Vote) => counts.votes_written += 1,
-                Some(record::RecordKind::Base) => {}
+                Some(record::RecordKind::Vote) => {
+                    counts.votes_written += 1;
+                    counts.vote_sequence = batch.sequence;
+                }
+                Some(record::RecordKind::Base) => counts.base_sequence = batch.sequence,
                 _ => counts.entries_written += 1,
             }
         }

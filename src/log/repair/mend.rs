@@ -37,6 +37,8 @@ pub(in crate::log) struct MendedBatch {
     pub(in crate::log) corrected: u32,
     /// Records whose payload is still damaged, and their offsets in the batch.
     pub(in crate::log) damaged: Vec<(usize, RecordHeader)>,
+    /// All records, and their offsets in the batch.
+    pub(in crate::log) records: Vec<(usize, RecordHeader)>,
 }
 
 /// Returns each position and mask for which a change of one byte explains the difference between two checksums.
@@ -115,7 +117,8 @@ pub(in crate::log) fn mend_batch(header: BatchHeader, bytes: &mut [u8]) -> Optio
     let bytes = bytes.get_mut(..record_end(&header))?;
     let is_header_damaged = bytes[..HEADER_BYTES] != *bytemuck::bytes_of(&header);
     bytes[..HEADER_BYTES].copy_from_slice(bytemuck::bytes_of(&header));
-    let mut mended = MendedBatch { header, corrected: is_header_damaged.into(), damaged: Vec::new() };
+    let mut mended =
+        MendedBatch { header, corrected: is_header_damaged.into(), damaged: Vec::new(), records: Vec::new() };
     let mut digest = 0;
     let mut at = HEADER_BYTES;
     while at < bytes.len() {
@@ -134,6 +137,7 @@ pub(in crate::log) fn mend_batch(header: BatchHeader, bytes: &mut [u8]) -> Optio
                 mended.damaged.push((at, record));
             }
         }
+        mended.records.push((at, record));
         digest = extend_digest(digest, record.header_crc);
         at += span_bytes;
     }
