@@ -56,6 +56,12 @@ fn log_is_whole_with_correctable_damage_in_a_hole() {
     assert!(plan.loses_sectors && clean(plan.seed, &Bounds::default()).counts.lost_ranges > 0);
 }
 
+/// The last entry that a node of this run has written is superseded, and a vote follows it.
+#[test]
+fn damaged_header_outside_a_hole_is_reported() {
+    assert!(clean(274_390_226_295_715, &Bounds::default()).counts.crashes > 0);
+}
+
 /// The leader's disk hangs in this run while the logs of its followers are full.
 #[test]
 fn hung_leader_yields_to_a_follower_with_a_full_log() {

@@ -171,19 +171,21 @@ fn judge<D: SegmentSource>(
     Ok((end.at, kind))
 }
 
-/// Returns whether the log has replaced a batch as it replaces a hole: it reads no entry there, and later batches repeat
-/// the batch's bases and all votes. A running node does not restore such a batch.
+/// Returns whether the log has replaced a batch together with a hole in its segment: it reads no entry there, and later
+/// batches repeat the batch's bases and all votes. A running node does not restore such a batch.
 fn is_made_good(batch: &MendedBatch, shards: &Shards, counts: &RecordCounts) -> bool {
-    let (begin, sequence) = (BatchRange::new(&batch.header).begin, batch.header.sequence);
-    let is_replaced = |&(at, header): &(usize, record::RecordHeader)| {
-        let Some(later) = counts.shards.get(&header.shard) else { return false };
-        match header.kind() {
-            Some(record::RecordKind::Vote) => true,
-            Some(record::RecordKind::Base) => later.base_sequence > sequence,
-            _ => !relies_on(&shards.logs[shards.position_of(ShardId(header.shard))], header.id(), begin.plus(at)),
+    let begin = BatchRange::new(&batch.header).begin;
+    let sequence = batch.header.sequence;
+    let is_replaced = |&(at, header): &(usize, record::RecordHeader)| match header.kind() {
+        Some(record::RecordKind::Vote) => true,
+        Some(record::RecordKind::Base) => {
+            counts.shards.get(&header.shard).is_some_and(|it| it.base_sequence > sequence)
         }
+        _ => !relies_on(&shards.logs[shards.position_of(ShardId(header.shard))], header.id(), begin.plus(at)),
     };
-    counts.shards.values().all(|shard| shard.vote_sequence > sequence) && batch.records.iter().all(is_replaced)
+    shards.holes.iter().any(|hole| hole.start.segment == begin.segment)
+        && counts.shards.values().all(|shard| shard.vote_sequence > sequence)
+        && batch.records.iter().all(is_replaced)
 }
 
 /// Returns whether the log reads an entry at this position, and has no loose copy to fall back on.
