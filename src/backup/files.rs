@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use crate::checkpoint::{Checkpoint, CheckpointFile};
+use crate::checkpoint::{self, Checkpoint, CheckpointFile, Manifest};
 use crate::os::background::write_behind;
 use crate::os::flock::LockedFile;
 
@@ -65,6 +65,12 @@ pub(super) fn copy_checked(checkpoint: &Checkpoint, file: &CheckpointFile, to: &
         Ok(false) => Err(checkpoint.damage(&format!("{} does not match its checksum", file.name)).to_string()),
         Err(error) => Err(format!("cannot copy {} to {}: {error}", from.display(), to.display())),
     }
+}
+
+pub(super) fn read_manifest(checkpoint: &Path) -> Result<Manifest, String> {
+    let path = checkpoint.join(checkpoint::MANIFEST);
+    let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    Manifest::decode(&text).map_err(|what| format!("the checkpoint {} is damaged: {what}", checkpoint.display()))
 }
 
 pub(super) fn to_toml(value: &impl Serialize) -> Result<String, String> {

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::content::BackupContent;
-use super::verify::{ContentDigest, read_manifest};
+use super::files::read_manifest;
+use super::verify::ContentDigest;
 use super::{Backup, BackupError, CHECKPOINT, StoppedNode, charters};
 use crate::checkpoint::Manifest;
 use crate::kafka::{AlignedCatalog, CatalogAlignment};

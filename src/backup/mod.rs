@@ -28,7 +28,7 @@ mod search;
 pub(crate) mod series;
 mod stopped;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod verify;
 mod window;
 mod write;

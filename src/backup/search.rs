@@ -206,15 +206,19 @@ impl MomentSearch<'_> {
         Err(why.unwrap_or_else(|| "it has no full backup for that time".to_owned()))
     }
 
-    /// Notes that the steps end before the next transaction. That is a loss if the backup has gone on after `damage`.
+    /// Notes a loss if the steps end before the next transaction: at `damage`, or with the backup.
     fn note_early_end(&mut self, content: &BackupContent, damage: Option<String>) {
         if content.has_passed_stamp() || !content.has_other_shards() {
             return;
         }
+        let at_end = |step: &StepSummary| {
+            let end = Moment::Time(step.time());
+            format!("this backup ends at {end}; to restore all that it has, leave out --through")
+        };
+        let why = damage.or_else(|| content.step.as_ref().map(at_end));
         let what = "shards outside the engine may lack commits from before the next transaction";
-        self.loss = damage.map(|why| format!("{what}, because {why}"));
-        let at = |step: &StepSummary| format!("{what}, because this backup ends at {}", Moment::Time(step.time()));
-        self.warnings.extend(self.loss.clone().or_else(|| content.step.as_ref().map(at)));
+        self.loss = why.map(|why| format!("{what}, because {why}"));
+        self.warnings.extend(self.loss.clone());
     }
 
     fn find_stamp(&mut self, stamp: Stamp) -> FoundMoment {

@@ -214,7 +214,7 @@ fn read_passes_a_loss_before_its_first_record() {
 }
 
 /// Returns a series, and the numbers of its two full backups.
-fn unpack_series(into: &Path) -> (LockedSeries, [u64; 2]) {
+pub(crate) fn unpack_series(into: &Path) -> (LockedSeries, [u64; 2]) {
     let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/engine/series-format-4.tar.gz");
     assert!(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(into).status().unwrap().success());
     let target = LockedSeries::open(&into.join("series")).unwrap();
@@ -254,6 +254,21 @@ fn files_that_a_window_deletes_during_a_check_are_no_damage() {
     target.delete_before(new).unwrap();
     drop(pipe);
     let list = check.join().unwrap();
+    assert!(list.damage.is_empty() && list.ranges.len() == 1, "{list:?}");
+}
+
+#[test]
+fn deletion_that_stops_midway_is_no_damage_without_a_further_step() {
+    let scratch = temp_dir();
+    let (target, [_, new]) = unpack_series(scratch.path());
+    let series = target.series();
+    let steps = Vec::from_iter((series.first_step().unwrap()..new).map(|number| series.step_path(number)));
+    let contents = Vec::from_iter(steps.iter().map(|path| fs::read(path).unwrap()));
+    target.delete_before(new).unwrap();
+    for (path, bytes) in steps.iter().zip(contents) {
+        fs::write(path, bytes).unwrap();
+    }
+    let list = moments(&series.directory, true).unwrap();
     assert!(list.damage.is_empty() && list.ranges.len() == 1, "{list:?}");
 }
 

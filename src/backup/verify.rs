@@ -5,6 +5,7 @@ use std::path::Path;
 
 use ring::digest::{Context, SHA256};
 
+use super::files::read_manifest;
 use super::series::SharedFiles;
 use super::{Backup, BackupReader, CHECKPOINT, MANIFEST, shard_path};
 use crate::checkpoint::{self, Manifest};
@@ -111,12 +112,6 @@ fn check_choice(backup: &Backup, shown: Option<bool>) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
-}
-
-pub(super) fn read_manifest(checkpoint: &Path) -> Result<Manifest, String> {
-    let path = checkpoint.join(checkpoint::MANIFEST);
-    let text = fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    Manifest::decode(&text).map_err(|what| format!("the checkpoint {} is damaged: {what}", checkpoint.display()))
 }
 
 /// Reads how far a checkpoint has come in the streams.

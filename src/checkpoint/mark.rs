@@ -150,7 +150,7 @@ pub fn try_mark(input: &[u8]) -> bool {
     true
 }
 
-/// Gives the manifest in a fuzzed mark valid checksums: its own, and that of the state after it.
+/// Gives the manifest in a fuzzed mark valid checksums: its own checksum, and the checksum of the state after it.
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub fn repair_mark(mark: &mut [u8]) {

@@ -1,5 +1,6 @@
 //! `plimsoll backup --follow` with plain records: times, partial copies, gaps and the window.
 
+mod outages;
 mod runs;
 mod slips;
 
@@ -564,6 +565,7 @@ fn device_is_overwritten_only_by_a_backup_that_fits() {
     assert!(on(&new, 1, &format!("{large} --dry-run")).contains("this node has 24 MiB"));
     assert!(on(&new, 2, &large).contains("does not fit"));
     assert!(fs::read(device.path()).unwrap() == before);
+    on(&new, 0, &format!("{tight} --dry-run"));
     assert!(on(&new, 0, &tight).contains("this node has 24 MiB"));
     start(&mut new);
     assert_eq!(on(&new, 0, "read").lines().count(), 140);

@@ -3,6 +3,7 @@
 //! DIRECTORY/steps/000000-RUN/0000000041   the entries that committed since step 40; 10,000 steps share a directory
 //!           full-0000000041-RUN/          a backup that began after step 40
 //!           files/SHA256-RANDOM           a file of the checkpoints in the full backups
+//!           kept-0000000041-RUN           empty: the window may have deleted the files before full backup 41
 //!           unfinished/RUN/               files that are being written or deleted
 //! ```
 //! The steps go on while a full backup is written. The first step that has passed all its entries *adopts* it. Every
@@ -29,13 +30,14 @@ pub(crate) use self::shared::SharedFiles;
 pub(crate) use self::step::{PART_BYTES, STEP_BYTES_MAX, StepFile, StepSummary, StepWriter};
 pub(crate) use self::times::{StepClock, StepSpan, describe_unrestorable};
 pub(crate) use self::writer::{LockedSeries, PlaceError};
-use super::files::file_error;
-use super::{Backup, CHECKPOINT, shard_path, verify};
+use super::files::{file_error, read_manifest};
+use super::{Backup, CHECKPOINT, shard_path};
 use crate::checkpoint::Manifest;
 use crate::types::ShardId;
 
 const STEPS: &str = "steps";
 const FULL: &str = "full-";
+const KEPT: &str = "kept-";
 
 const STEPS_PER_DIRECTORY: u64 = 10_000;
 
@@ -87,7 +89,12 @@ impl BackupSeries {
     }
 
     pub(crate) fn full_path(&self, number: u64) -> PathBuf {
-        self.directory.join(format!("{FULL}{number:010}{}", self.run_of(number.saturating_sub(1)).suffix()))
+        self.path_of(FULL, number)
+    }
+
+    /// Returns the path of a full backup, or of the note that names it.
+    fn path_of(&self, prefix: &str, full: u64) -> PathBuf {
+        self.directory.join(format!("{prefix}{full:010}{}", self.run_of(full.saturating_sub(1)).suffix()))
     }
 
     fn group_path(&self, (group, run): (u64, RunId)) -> PathBuf {
@@ -100,7 +107,17 @@ impl BackupSeries {
 
     /// Returns the numbers of the full backups, ascending.
     pub(crate) fn fulls(&self) -> Result<Vec<u64>, String> {
-        let all = numbered(&self.directory, FULL)?.into_iter();
+        self.numbers_of(FULL)
+    }
+
+    /// Returns the full backup before which the window may have deleted files, or 0.
+    fn kept_from(&self) -> Result<u64, String> {
+        Ok(self.numbers_of(KEPT)?.pop().unwrap_or(0))
+    }
+
+    /// Returns the numbers of this line's full backups or notes, ascending.
+    fn numbers_of(&self, prefix: &str) -> Result<Vec<u64>, String> {
+        let all = numbered(&self.directory, prefix)?.into_iter();
         Ok(all.filter(|(full, run)| self.run_of(full.saturating_sub(1)) == *run).map(|(full, _)| full).collect())
     }
 
@@ -203,14 +220,14 @@ impl BackupSeries {
         }
         if backup.checkpoint {
             let path = directory.join(CHECKPOINT);
-            self.shared.check_lengths(&path, &verify::read_manifest(&path)?)?;
+            self.shared.check_lengths(&path, &read_manifest(&path)?)?;
         }
         Ok(backup)
     }
 
     /// Returns the manifest of a full backup's checkpoint, if it can be read.
     pub(crate) fn checkpoint_of(&self, full: u64) -> Option<Manifest> {
-        verify::read_manifest(&self.full_path(full).join(CHECKPOINT)).ok()
+        read_manifest(&self.full_path(full).join(CHECKPOINT)).ok()
     }
 
     /// Checks that a full backup and its steps up to `last` still exist. Opens no step.

@@ -44,7 +44,7 @@ impl BackupSeries {
             setbacks: Vec::new(),
         };
         // The window may have deleted the earlier full backups, and not yet their steps.
-        let kept = outline.last.as_ref().map_or(0, |last| last.kept_from).max(oldest);
+        let kept = self.kept_from()?.max(oldest);
         let numbers = (oldest..=self.last_step()?).take_while(|number| reads_steps || !self.is_format_5(*number));
         let mut earlier: Option<StepSummary> = None;
         for step in self.summaries(numbers).chain(outline.last.clone()) {

@@ -59,9 +59,6 @@ pub(crate) struct StepSummary {
     /// The last full backup that was adopted since that gap, and whether it follows no sound full backup.
     pub(crate) full: Option<u64>,
     pub(crate) is_first_full: bool,
-    /// The window may have deleted the files before this full backup.
-    #[serde(default)]
-    pub(crate) kept_from: u64,
     /// The nodes whose engines have saved the checkpoints of the full backups.
     #[serde(default)]
     pub(crate) authors: Vec<u32>,

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::runs::SeriesRun;
-use super::{BackupSeries, FULL, RunId, STEPS, STEPS_PER_DIRECTORY, SharedFiles, StepSummary, is_series};
+use super::{BackupSeries, FULL, KEPT, RunId, STEPS, STEPS_PER_DIRECTORY, SharedFiles, StepSummary, is_series};
 use super::{names, numbered};
-use crate::backup::files::{copy_checked, file_error, lock_directory, open_private, sync};
-use crate::backup::{Backup, CHECKPOINT, verify};
+use crate::backup::files::{copy_checked, file_error, lock_directory, open_private, read_manifest, sync};
+use crate::backup::{Backup, CHECKPOINT};
 use crate::checkpoint::Checkpoint;
 use crate::os::flock::LockedFile;
 use crate::os::random::random_u64;
@@ -24,6 +24,9 @@ const UNFINISHED: &str = "unfinished";
 
 /// An empty file in a work directory. A directory that was deleted, and created again as a parent of a file, lacks it.
 const CLAIM: &str = "claim";
+
+/// An empty file in a work directory. It becomes the next note of the window, because a full disk may refuse a new file.
+const SPARE: &str = "spare";
 
 /// The reason why a run cannot write.
 pub(crate) enum PlaceError {
@@ -91,7 +94,8 @@ impl LockedSeries {
 
     fn create_work(&self) -> Result<(), String> {
         let created = fs::create_dir_all(self.directory.join(STEPS)).and_then(|()| fs::create_dir_all(self.work()));
-        let created = created.and_then(|()| open_private(&self.work().join(CLAIM)));
+        let created = created.and_then(|()| open_private(&self.work().join(SPARE)));
+        let created = created.and_then(|_| open_private(&self.work().join(CLAIM)));
         created.map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
         sync(&self.directory)
     }
@@ -213,9 +217,22 @@ impl LockedSeries {
         deleted.map_err(|error| file_error(&trash, &error))
     }
 
-    /// Deletes all files before a full backup. The steps go last, so that each remaining full backup is whole.
+    fn create_spare(&self) -> Result<PathBuf, String> {
+        let path = self.work().join(SPARE);
+        open_private(&path).map_err(|error| file_error(&path, &error))?;
+        Ok(path)
+    }
+
+    /// Deletes all files before a full backup. A note names that backup first, and the steps go last, so the series
+    /// verifies at any moment.
     pub(crate) fn delete_before(&self, kept: u64) -> Result<(), String> {
         let series = self.series();
+        if series.kept_from()? < kept {
+            self.publish(&self.create_spare()?, &series.path_of(KEPT, kept))?;
+        }
+        for note in series.numbers_of(KEPT)?.into_iter().filter(|note| *note < kept) {
+            self.delete(&series.path_of(KEPT, note))?;
+        }
         for full in series.fulls()?.into_iter().filter(|full| *full < kept) {
             self.delete(&series.full_path(full))?;
         }
@@ -231,7 +248,7 @@ impl LockedSeries {
             // This fails for a directory that still has files.
             let _ = fs::remove_dir(series.group_path(group));
         }
-        Ok(())
+        self.create_spare().map(drop)
     }
 
     /// Deletes the shared files that neither a full backup nor the `next` checkpoint has. Deletes none if the files of
@@ -241,7 +258,7 @@ impl LockedSeries {
         let mut files = next.map(|next| next.manifest().files.clone()).unwrap_or_default();
         for (full, run) in numbered(&self.directory, FULL)? {
             let path = self.directory.join(format!("{FULL}{full:010}{}", run.suffix()));
-            match (verify::read_manifest(&path.join(CHECKPOINT)), Backup::load(&path)) {
+            match (read_manifest(&path.join(CHECKPOINT)), Backup::load(&path)) {
                 (Ok(manifest), _) => files.extend(manifest.files),
                 (_, Ok(backup)) if !backup.checkpoint => {}
                 _ => return Ok(()),

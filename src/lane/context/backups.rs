@@ -11,7 +11,7 @@ use super::clients::ClientRef;
 use crate::io::ClientTransport as _;
 use crate::lane::Platform;
 use crate::limits::NODE_ID_MAX;
-use crate::types::{ClientKind, ClusterLevel, NodeId, ShardId, SharedBytes, Time};
+use crate::types::{ClientKind, ClusterLevel, NodeId, NodeSet, ShardId, SharedBytes, Time};
 use crate::wire::client::{BackupChange, BackupRow, BusyReason, HealthReport, Outcome, Request, Symptom};
 
 const BACKUPS_MAX: usize = 16;
@@ -23,6 +23,8 @@ const EARLIER_WAIT: Duration = Duration::from_secs(3);
 pub(crate) struct BackupRoster {
     /// Each backup as of its last report, and the time of that report.
     known: Vec<(BackupRow, Time)>,
+    /// The nodes whose engines are diverged now.
+    diverged: NodeSet,
     /// The clients of the last release that may be backups, with the weight of the signs.
     suspects: Vec<(ClientRef, i32)>,
     /// The end of the wait for such clients.
@@ -42,7 +44,7 @@ impl BackupRoster {
     pub(super) fn new(now: Time, stored: Vec<BackupRow>, is_upgraded: bool) -> BackupRoster {
         let known = stored.into_iter().map(|row| (BackupRow { run: 0, lag_ms: 0, ..row }, now)).collect();
         let awaits_earlier_until = if is_upgraded { now.plus(EARLIER_WAIT) } else { Time::default() };
-        BackupRoster { known, suspects: Vec::new(), awaits_earlier_until }
+        BackupRoster { known, awaits_earlier_until, ..BackupRoster::default() }
     }
 
     fn rows(&self, now: Time) -> Vec<BackupRow> {
@@ -67,10 +69,24 @@ impl BackupRoster {
                 if let Some(earlier) = earlier.filter(|_| row.has_been_current == 0) {
                     row.lag_ms = row.lag_ms.max(earlier.lag_ms);
                 }
+                let unconfirmed = earlier.map(|it| it.diverged.difference(row.diverged)).unwrap_or_default();
+                row.diverged = unconfirmed.union(self.diverged);
                 self.known.push((row, now));
-                Some(earlier.is_none())
+                Some(earlier.is_none_or(|earlier| earlier.diverged != row.diverged))
             }
         }
+    }
+
+    /// Remembers diverged engines for each backup, which may be stopped until they are mended. Returns whether the stored
+    /// list must change.
+    fn note_diverged(&mut self, diverged: NodeSet) -> bool {
+        self.diverged = diverged;
+        let mut has_changed = false;
+        for (row, _) in &mut self.known {
+            has_changed |= !diverged.difference(row.diverged).is_empty();
+            row.diverged = row.diverged.union(diverged);
+        }
+        has_changed
     }
 
     /// Names the nodes whose backups have a problem. Allocates nothing.
@@ -109,6 +125,14 @@ impl<P: Platform> Context<P> {
         }
     }
 
+    /// Tells the known backups which engines are diverged now.
+    pub(crate) fn warn_backups(&mut self, diverged: NodeSet) {
+        if self.backups.note_diverged(diverged) {
+            let rows = self.backups.rows(self.now);
+            self.host_mut().store_backups(bytemuck::cast_slice(&rows));
+        }
+    }
+
     /// Looks for the requests of a backup of the last release, which states no kind. Only a backup asks for the base
     /// of shard 0. Beside an engine it asks for a read index again and again, and never for the registry of streams.
     pub(crate) fn watch_earlier_backups(&mut self, client: ClientRef, request: &Request<'_>) {
@@ -143,7 +167,6 @@ impl<P: Platform> Context<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::NodeSet;
 
     fn at(seconds: u64) -> Time {
         Time(0).plus(Duration::from_secs(seconds))
@@ -194,6 +217,17 @@ mod tests {
         let mut roster = BackupRoster::new(at(0), vec![backup(1, "/a", 7)], false);
         roster.change(at(30), BackupChange::Report, backup(3, "/b", 7));
         assert_eq!(problems(&roster, 30), [only(1), NodeSet::default()]);
+    }
+
+    #[test]
+    fn divergence_is_kept_until_the_backup_confirms_it() {
+        let report = |diverged| BackupRow { diverged, ..backup(1, "/a", 7) };
+        let mut roster = BackupRoster::new(at(0), vec![backup(1, "/a", 7)], false);
+        assert_eq!([only(2), only(2), NodeSet::default()].map(|set| roster.note_diverged(set)), [true, false, false]);
+        assert_eq!(roster.change(at(1), BackupChange::Report, report(only(3))), Some(false));
+        assert_eq!(roster.rows(at(1))[0].diverged, only(2));
+        assert_eq!(roster.change(at(2), BackupChange::Report, report(only(2))), Some(true));
+        assert!(roster.rows(at(2))[0].diverged.is_empty());
     }
 
     #[test]

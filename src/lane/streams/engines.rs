@@ -225,7 +225,9 @@ fn expire<P: Platform>(cx: &mut Context<P>) {
 fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     let (note, eligible) = (cx.own_note(), cx.survey_engines(&first.raft).eligible);
     let impaired = cx.engines_where(|note| note.has_impaired_lane);
-    let diverged_peers = cx.diverged_engines(&first.raft).without(cx.options.node);
+    let diverged = cx.diverged_engines(&first.raft);
+    cx.warn_backups(diverged);
+    let diverged_peers = diverged.without(cx.options.node);
     let fetching_peers = cx.fetching_peers(first.raft.members().all());
     let card = cx.own_card();
     let guess = moves::guess_home(&first.raft, cx);

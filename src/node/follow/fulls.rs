@@ -207,6 +207,11 @@ impl FullBackups {
         self.checkpoint = None;
     }
 
+    /// Returns whether a full backup is being written, or waits for its adoption.
+    pub(super) fn is_busy(&self) -> bool {
+        self.writing.is_some() || self.written.is_some()
+    }
+
     /// Returns whether a full backup needs a step to begin after, or to be adopted by.
     pub(super) fn wants_step(&mut self, last: &StepSummary) -> bool {
         self.written.is_some() || self.is_due(last)
@@ -255,7 +260,7 @@ impl FullBackups {
     fn is_due(&mut self, last: &StepSummary) -> bool {
         let doublings = self.failures.checked_sub(1).map(|it| it.min(DOUBLINGS_MAX[usize::from(self.is_sound(last))]));
         let is_paused = doublings.is_some_and(|doublings| self.failed_at.elapsed().as_secs() < 1 << doublings);
-        if self.writing.is_some() || self.written.is_some() || is_paused {
+        if self.is_busy() || is_paused {
             return false;
         }
         let log = &self.config.log;
@@ -370,4 +375,24 @@ fn write_from_peer(
     }
     problems.dedup();
     Err(if problems.is_empty() { "there is none".to_owned() } else { problems.join("; ") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::tests::unpack_series;
+    use crate::support::{temp_dir, wait_for};
+
+    #[test]
+    fn damage_in_an_older_full_backup_lets_the_newer_be_audited() {
+        let scratch = temp_dir();
+        let (target, [old, new]) = unpack_series(scratch.path());
+        let last = target.series().last_state().ok().flatten().expect("the series has steps");
+        let mut fulls = FullBackups::new(&Config::example(1, 1), &Arc::new(target), None, 0);
+        let audit = std::thread::spawn(|| Err("a shared file has decayed".to_owned()));
+        wait_for("the audit", || audit.is_finished());
+        fulls.auditing = Some((old, audit));
+        fulls.audit(&last);
+        assert!(matches!(fulls.auditing, Some((full, _)) if full == new));
+    }
 }

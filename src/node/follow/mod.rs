@@ -100,7 +100,7 @@ pub fn follow(
             Err(failure) => return Err(failure.into_error(directory)),
         };
         if let Some(window) = follower.window.as_mut().filter(|_| !follower.is_cluster_silent) {
-            window.advance(&follower.last, follower.fulls.followed_ms());
+            window.advance(follower.fulls.followed_ms());
         }
         if !has_more {
             follower.await_next_step(began, &must_stop);
@@ -186,7 +186,6 @@ impl BackupFollower {
         let is_due = self.is_broken
             || series.is_format_5(next.number) != series.is_format_5(self.last.number)
             || next.table_event != self.last.table_event
-            || next.kept_from != self.last.kept_from
             || self.fulls.wants_step(&self.last)
             || is_quiet && (idle >= idle_max || has_jumped || !self.last.is_complete());
         if is_quiet && !self.is_broken && !has_jumped {
@@ -241,8 +240,12 @@ impl BackupFollower {
         if self.last.number > 0 && self.target.series().is_format_5(self.last.number) {
             self.reporter.begin(self.copier.current_options());
         }
-        self.fulls.review_tables(&mut next, cluster.diverged);
-        next.kept_from = next.kept_from.max(self.window.as_ref().map_or(0, MovingWindow::kept_from));
+        let diverged = cluster.diverged.union(self.reporter.diverged());
+        self.fulls.review_tables(&mut next, diverged);
+        // The author of a full backup's checkpoint counts only from its adoption on.
+        if next.table_event == self.last.table_event && !self.fulls.is_busy() {
+            self.reporter.confirm(diverged);
+        }
         Ok((next, ends))
     }
 

@@ -11,6 +11,7 @@ use crate::client::{Client, ClientError, ClientOptions};
 use crate::config::Config;
 use crate::logging::{Level, log};
 use crate::metrics::BackupFigures;
+use crate::types::NodeSet;
 use crate::wire::client::{BackupChange, BackupRow};
 
 /// The pause between two reports, and the time within which a node answers.
@@ -20,10 +21,25 @@ const REPORT_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Clone, Default)]
 pub(super) struct SharedFigures(pub(super) Arc<Mutex<BackupFigures>>);
 
-/// Dropping it ends the reports.
-pub(super) struct BackupReporter {
+/// The diverged engines that the nodes remember for this backup.
+#[derive(Clone, Copy, Default)]
+struct DivergedEngines {
+    remembered: NodeSet,
+    /// The engines whose checkpoints the steps doubt already. The nodes may forget them.
+    confirmed: NodeSet,
+}
+
+/// The state that the follower shares with the thread of its reports.
+#[derive(Clone)]
+struct ReportState {
     row: BackupRow,
     figures: SharedFigures,
+    diverged: Arc<Mutex<DivergedEngines>>,
+}
+
+/// Dropping it ends the reports.
+pub(super) struct BackupReporter {
+    state: ReportState,
     running: Option<Sender<()>>,
 }
 
@@ -46,7 +62,17 @@ impl BackupReporter {
             period_ms: options.period.as_millis() as u64,
             ..crate::client::name_backup(config.node_id(), &target.series().directory)
         };
-        BackupReporter { row, figures: figures.clone(), running: None }
+        BackupReporter { state: ReportState { row, figures: figures.clone(), diverged: Arc::default() }, running: None }
+    }
+
+    /// Returns the nodes whose engines have diverged, even if that was while the backup did not run.
+    pub(super) fn diverged(&self) -> NodeSet {
+        self.state.diverged().remembered
+    }
+
+    /// Lets the nodes forget these diverged engines.
+    pub(super) fn confirm(&self, diverged: NodeSet) {
+        self.state.diverged().confirmed = diverged;
     }
 
     /// Sends the first report, and begins the later ones. Does nothing once that has succeeded.
@@ -56,36 +82,49 @@ impl BackupReporter {
         }
         let Ok(mut client) = Client::connect(options) else { return };
         let (running, stopped) = channel();
-        let row = self.row;
-        let figures = self.figures.clone();
-        if let Some(refusal) = report(&mut client, row, &figures) {
+        let state = self.state.clone();
+        if let Some(refusal) = state.report(&mut client) {
             log(Level::Warning, format_args!("`plimsoll status` cannot watch this backup: {refusal}"));
         }
         let thread = crate::os::thread::spawn("backup-report", move || {
             while stopped.recv_timeout(REPORT_PERIOD) == Err(RecvTimeoutError::Timeout) {
-                report(&mut client, row, &figures);
+                state.report(&mut client);
             }
         });
         self.running = thread.is_ok().then_some(running);
     }
 }
 
-/// Reports to each node. Returns the error of a node that has refused the report. `status` shows the silent nodes.
-fn report(client: &mut Client, row: BackupRow, figures: &SharedFigures) -> Option<ClientError> {
-    let mut refusal = None;
-    for (node, _) in client.known_members().to_vec() {
-        let own = *figures.lock();
-        let row =
-            BackupRow { lag_ms: own.lag().as_millis() as u64, has_been_current: own.has_been_current.into(), ..row };
-        match client.change_backups(node, BackupChange::Report, &row, REPORT_PERIOD) {
-            // The nodes know for how long the backup had lagged before this run.
-            Ok(known) => {
-                let lag_ms = known.iter().find(|it| it.is_at(&row)).map_or(0, |it| it.lag_ms);
-                figures.lock().inherit_lag(Duration::from_millis(lag_ms));
-            }
-            Err(error @ ClientError::Rejected { .. }) => refusal = Some(error),
-            Err(_) => {}
-        }
+impl ReportState {
+    fn diverged(&self) -> MutexGuard<'_, DivergedEngines> {
+        self.diverged.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    refusal
+
+    /// Reports to each node. Returns the error of a node that has refused the report. `status` shows the silent nodes.
+    fn report(&self, client: &mut Client) -> Option<ClientError> {
+        let mut refusal = None;
+        let confirmed = std::mem::take(&mut self.diverged().confirmed);
+        let mut remembered = NodeSet::default();
+        for (node, _) in client.known_members().to_vec() {
+            let own = *self.figures.lock();
+            let row = BackupRow {
+                lag_ms: own.lag().as_millis() as u64,
+                has_been_current: own.has_been_current.into(),
+                diverged: confirmed,
+                ..self.row
+            };
+            match client.change_backups(node, BackupChange::Report, &row, REPORT_PERIOD) {
+                Ok(known) => {
+                    let Some(known) = known.iter().find(|it| it.is_at(&row)) else { continue };
+                    // The nodes know for how long the backup had lagged before this run.
+                    self.figures.lock().inherit_lag(Duration::from_millis(known.lag_ms));
+                    remembered = remembered.union(known.diverged);
+                }
+                Err(error @ ClientError::Rejected { .. }) => refusal = Some(error),
+                Err(_) => {}
+            }
+        }
+        self.diverged().remembered = remembered;
+        refusal
+    }
 }

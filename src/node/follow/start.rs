@@ -1,5 +1,6 @@
 //! The checks before a run may write into its directory.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::options::FollowOptions;
@@ -18,7 +19,7 @@ const ASK_PERIOD: Duration = Duration::from_millis(250);
 /// The silence after which a run on another machine is taken over. A run reports once a second.
 const RIVAL_SILENCE: Duration = Duration::from_secs(3);
 
-/// The time for which an empty directory waits for the level, so that a new cluster's series begins in format 5.
+/// The time for which an empty directory waits for the level in silence. A new cluster has risen by then.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 /// Waits until the cluster has said which backups it knows, and returns its level. Fails if this run must not write.
@@ -51,6 +52,13 @@ pub(super) fn await_admission(
             Err(what) if must_stop() => return Err(BackupError::Behind(what)),
             Err(what) => drop(problems.report(what)),
             Ok(None) if is_empty && waiting_since.get_or_insert(asked_at).elapsed() < LEVEL_WAIT && !must_stop() => {}
+            Ok(None) if is_empty && !options.is_new => {
+                let what = describe_doubt(directory);
+                if must_stop() {
+                    return Err(BackupError::Behind(what));
+                }
+                problems.report(what);
+            }
             Ok(None) => return Ok(ClusterLevel::Last),
             Ok(Some(known)) => {
                 if !options.is_new {
@@ -68,6 +76,15 @@ pub(super) fn await_admission(
         }
         reaches(asked_at, ASK_PERIOD, must_stop);
     }
+}
+
+/// Returns the reason why an empty directory waits for the level.
+fn describe_doubt(directory: &Path) -> String {
+    format!(
+        "{} is empty, and a cluster at the level of 0.1.3 cannot tell whether it has a backup already. If the backup's \
+         disk is not mounted, mount it. To begin a backup before the level rises, add --new",
+        directory.display()
+    )
 }
 
 fn ask_backups(copier: &mut StepCopier) -> Result<Option<Vec<ContinuousBackup>>, String> {
@@ -107,4 +124,25 @@ fn check_known(
     }
     what.pop();
     Err(what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::temp_dir;
+    use crate::types::NodeId;
+
+    #[test]
+    fn refusal_advises_to_retire_only_a_backup_that_may_be_lost() {
+        let scratch = temp_dir();
+        let target = LockedSeries::open(scratch.path()).expect("the directory is empty");
+        let advises = |node, directory: &Path, silence| {
+            let known = ContinuousBackup { silence, ..ContinuousBackup::from(&name_backup(NodeId(node), directory)) };
+            check_known(&Config::example(1, 3), &target, &[known], true)
+                .expect_err("it knows a backup")
+                .contains("--retire")
+        };
+        assert!(!advises(2, scratch.path(), Duration::ZERO));
+        assert!(advises(2, scratch.path(), RIVAL_SILENCE) && advises(1, scratch.path(), Duration::ZERO));
+    }
 }

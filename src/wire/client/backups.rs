@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use super::{BACKUPS, Request, RequestRow};
-use crate::types::{ShardId, SharedBytes};
+use crate::types::{NodeSet, ShardId, SharedBytes};
 use crate::wire::DecodeError;
 
 /// The length of the end of a directory's path that identifies a backup.
@@ -47,6 +47,9 @@ pub(crate) struct BackupRow {
     pub(crate) period_ms: u64,
     /// In an answer: the time since its last report, or since the node's start.
     pub(crate) silence_ms: u64,
+    /// In an answer: the nodes whose engines have diverged since the backup has last confirmed them. In a report: the
+    /// nodes that the backup confirms, because its steps doubt their checkpoints.
+    pub(crate) diverged: NodeSet,
     /// The path, padded with zeros.
     pub(crate) directory: [u8; DIRECTORY_BYTES],
 }

@@ -26,7 +26,7 @@ fn await_age(time: SystemTime, seconds: u64) -> SystemTime {
 }
 
 /// Returns a command that runs `plimsoll` under strace, in the same process.
-fn traced(options: &str, output: &Path, arguments: &str) -> Option<Command> {
+pub(super) fn traced(options: &str, output: &Path, arguments: &str) -> Option<Command> {
     if !has_program("strace") {
         skip("strace");
         return None;
@@ -257,7 +257,11 @@ fn held_cluster_gets_format_4_and_the_series_goes_on_after_the_rise() {
     fs::write(&hold, "").unwrap();
     lost.start_all().unwrap();
     let series = lost.directory().join("series");
-    let follower = follow(&lost, &series, "");
+    let waiting = follow(&lost, &series, "");
+    wait_for("the doubt", || messages(&series).contains("add --new"));
+    assert_eq!(stop(waiting), Some(1));
+    assert!(!backup::is_series(&series));
+    let follower = follow(&lost, &series, "--new");
     let held = append_followed(&lost, &series, "held");
     assert!(
         step_with(&series, "held").starts_with(series.join("steps/000000")) && overview(&lost).backups().is_empty()

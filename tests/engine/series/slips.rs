@@ -157,3 +157,18 @@ fn idle_time_before_a_stop_restores() {
     assert_eq!(stop(follower), Some(0));
     BackupImage::open(&series, Some(Moment::Time(idle))).unwrap();
 }
+
+#[test]
+fn clock_that_is_set_back_in_a_gap_is_listed() {
+    let scratch = temp_dir();
+    let series = unpack_fixture(scratch.path());
+    let seconds = [20, 21, 22, 23, 24, 22, 23, 24];
+    for at in 0..seconds.len() {
+        let previous = format!("{}000", seconds[at.saturating_sub(1)]);
+        let times = format!("{}000\nfollowed_ms = {}000", seconds[at], at + 1);
+        let gap = if at < 5 { 1 } else { 7 }.to_string();
+        edit_step(&series, at + 2, &[("previous_ms", previous), ("time_ms", times), ("unbroken_from", gap)]);
+    }
+    let list = backup::moments(&series, false).unwrap();
+    assert!(list.ranges.len() == 2 && list.exceptions.iter().any(|it| it.contains("was set back")), "{list:?}");
+}

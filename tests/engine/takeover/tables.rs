@@ -10,7 +10,7 @@ use super::fixture::{Member, Observed, assert_equal_tables, commit, leader, star
 use super::saves::overview;
 use super::{LONG_BYTES, small};
 use crate::series::{await_moments, copy_series, files, follow, fulls, messages, plimsoll};
-use crate::support::{temp_dir, wait_for};
+use crate::support::{KillOnDrop, temp_dir, wait_for};
 use crate::*;
 
 also_with_bundles!(
@@ -146,7 +146,10 @@ fn stamp_keeps_all_that_precedes_the_next_transaction() {
     }
     let open = |series| BackupImage::open(series, Some(Moment::Stamp(right))).unwrap();
     assert!(open(&series).omissions.is_empty());
-    assert!(matches!(&open(&early).omissions[..], [what] if what.contains("this backup ends at")));
+    let new = with_streams("tables-store-early", small(1, 3));
+    let command = format!("restore {} --config {}", early.display(), new.config_path(NODE).display());
+    assert!(plimsoll(2, &format!("{command} --through {right}")).contains("this backup ends at"));
+    plimsoll(0, &command);
     let has_key = |step: &PathBuf| fs::read(step).unwrap().windows(6).any(|it| it == b"before");
     fs::remove_file(files(&series.join("steps")).into_iter().find(has_key).unwrap()).unwrap();
     assert!(matches!(&open(&series).losses[..], [what] if what.contains("may lack commits")));
@@ -175,9 +178,9 @@ fn stamp_comes_from_the_line_whose_steps_have_it() {
     assert_eq!(on(&new, "kv list --shard 1 --timeout 60"), "key kept\n");
 }
 
-#[test]
-fn series_doubts_a_checkpoint_whose_author_diverges_beside_another_node() {
-    let mut lost = with_streams("tables-diverged", small(3, 1));
+/// Returns a cluster whose node 1 has a checkpoint of engine 2, its engines, and a running backup of that checkpoint.
+fn follow_with_a_peers_checkpoint(name: &str) -> (Cluster, Vec<Member>, KillOnDrop) {
+    let mut lost = with_streams(name, small(3, 1));
     start_with_sockets(&mut lost);
     let attach = |id| {
         let member = Member::attach(&lost, id, |options| options.digest_every = Some(Duration::from_millis(200)));
@@ -191,15 +194,41 @@ fn series_doubts_a_checkpoint_whose_author_diverges_beside_another_node() {
     wait_for("a checkpoint", || client.save_checkpoint(NodeId(2), PATIENCE).is_ok());
     wait_for("its copy", || client.resync_engine(NODE, NodeId(2), PATIENCE).is_ok());
     let series = lost.directory().join("series");
-    let _follower = follow(&lost, &series, "");
+    let follower = follow(&lost, &series, "");
     await_moments(&series, |list| !list.ranges.is_empty());
     let manifest = fs::read_to_string(fulls(&series)[0].join("checkpoint/manifest")).unwrap();
     assert_eq!(plimsoll::checkpoint::Manifest::decode(&manifest).unwrap().author.unwrap().node, NodeId(2));
+    (lost, members, follower)
+}
+
+#[test]
+fn series_doubts_a_checkpoint_whose_author_diverges_beside_another_node() {
+    let (lost, members, _follower) = follow_with_a_peers_checkpoint("tables-diverged");
     members[1].observed().digest.crc ^= 1;
     wait_for("the doubt", || {
         commit(&members, 0, 1, 10);
-        messages(&series).contains("tables may be wrong")
+        messages(&lost.directory().join("series")).contains("tables may be wrong")
     });
+}
+
+#[test]
+fn series_doubts_a_checkpoint_whose_author_has_diverged_while_it_was_stopped() {
+    let (lost, members, follower) = follow_with_a_peers_checkpoint("tables-missed");
+    drop(follower);
+    members[1].observed().digest.crc ^= 1;
+    let is_reported = || overview(&lost).problems().iter().any(|it| it.contains("differ from the majority"));
+    wait_for("the divergence", || {
+        commit(&members, 0, 1, 10);
+        is_reported()
+    });
+    let mut client = Client::connect(lost.client_options()).unwrap();
+    wait_for("a checkpoint", || client.save_checkpoint(NodeId(3), PATIENCE).is_ok());
+    wait_for("the resync", || client.resync_engine(NodeId(2), NodeId(3), PATIENCE).is_ok());
+    wait_for("its effect", || !is_reported());
+    let series = lost.directory().join("series");
+    let _follower = follow(&lost, &series, "");
+    wait_for("the doubt", || messages(&series).contains("tables may be wrong"));
+    wait_for("a sound full backup", || messages(&series).contains("can restore the moments from"));
 }
 
 /// The series has two runs, and two full backups that share a file. Its engine has committed 12 records.
