@@ -62,6 +62,13 @@ fn damaged_header_outside_a_hole_is_reported() {
     assert!(clean(274_390_226_295_715, &Bounds::default()).counts.crashes > 0);
 }
 
+/// A learner of this run needs a checkpoint from an engine that makes marks, and its own checkpoint is reported again
+/// and again meanwhile.
+#[test]
+fn request_for_a_checkpoint_outlasts_reports_of_an_older_checkpoint() {
+    assert!(clean(55_827_523_985_264, &Bounds::default()).counts.fetched > 0);
+}
+
 /// The leader's disk hangs in this run while the logs of its followers are full.
 #[test]
 fn hung_leader_yields_to_a_follower_with_a_full_log() {

@@ -110,8 +110,11 @@ impl LaneStreams {
             self.checkpoints = checkpoints;
             for shard in &*shards {
                 self.release(shard, log);
-                // The newest checkpoint may have been deleted.
-                self.covers(log, shard.id, last_dropped(log, shard.id));
+                // The newest checkpoint may have been deleted. Otherwise a leader's higher requirement must stay.
+                let dropped = last_dropped(log, shard.id);
+                if self.table.saved(shard.id) < dropped {
+                    self.covers(log, shard.id, dropped);
+                }
             }
         }
         let open = self.table.open_epoch();
