@@ -33,6 +33,9 @@ use crate::types::{Index, Purpose};
 /// heartbeats tell it which of its new entries are released.
 const PATIENT_REVIEWS: u32 = 3;
 
+/// Number of reviews for which a rewrite waits for the checkpoint that would make it needless.
+const SPARING_REVIEWS: u32 = 20;
+
 /// The owner of the count of needed bytes, and of the work on the oldest segments.
 #[derive(Debug)]
 pub(in crate::log) struct SpaceKeeper {
@@ -66,6 +69,11 @@ struct Rewrites {
     kept_bytes: u64,
     /// Number of reviews since a rewrite became due. `None` if none is due.
     due_reviews: Option<u32>,
+    /// Whether a rewrite waits for a checkpoint, and for how many reviews rewrites have done so since the last one.
+    is_sparing: bool,
+    spared_reviews: u32,
+    /// The oldest needed segment when the last checkpoint came. If it is still needed, waiting has not freed it.
+    oldest_at_checkpoint: Option<u32>,
     /// The head's segment, if its rest is too short for the next copy.
     too_short_in: Option<u32>,
     job: Option<SegmentRewrite>,
@@ -122,6 +130,10 @@ impl SpaceKeeper {
         let needs_more = log.retention.droppable() < droppable;
         if needs_more {
             self.search_again();
+        }
+        if matches!(event, RetentionEvent::Saved(_)) && log.retention.droppable() > droppable {
+            self.rewrites.spared_reviews = 0;
+            self.rewrites.oldest_at_checkpoint = Some(head.needed);
         }
         // The engine learns of the room at once, although it may write nothing until then.
         if matches!(event, RetentionEvent::Released(_)) && self.needed.has_engine {

@@ -8,23 +8,27 @@
 //! 4. Read from a copy only once it is durable. When nothing refers to the segment, [`super::reclaim`]
 //!    overwrites it.
 //!
+//! A segment with an engine's records waits a moment for the checkpoint that frees them, so that they are written once.
+//!
 //! A rewrite may end after any step. It has one short write in flight at a time, so commits wait little for it.
 
 use crate::io::Disk;
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::log::format::index::index_offset;
-use crate::log::keeper::SpaceKeeper;
 use crate::log::keeper::copy::{SegmentRewrite, Step};
+use crate::log::keeper::{SPARING_REVIEWS, SpaceKeeper};
 use crate::log::read::damaged::DamagedReads;
-use crate::log::shards::Shards;
+use crate::log::shards::{ShardLog, Shards};
 use crate::log::write::batch_writer::{BatchWriter, Placement};
 use crate::log::write::head::{COPY_BYTES, Priority, WriteHead};
+use crate::types::KeepRule;
 
 impl SpaceKeeper {
     /// Counts a heartbeat, and allows rewrites.
     pub(in crate::log) fn review(&mut self, head: &WriteHead) {
         let rewrites = &mut self.rewrites;
         rewrites.is_allowed = true;
+        rewrites.spared_reviews += u32::from(rewrites.is_sparing);
         if let Some(reviews) = &mut rewrites.due_reviews {
             *reviews = reviews.saturating_add(1);
         }
@@ -121,6 +125,13 @@ impl SpaceKeeper {
         let has_garbage = self.needed.has_garbage(&head.lengths());
         let margin_bytes = self.margin_bytes(head);
         let rewrites = &mut self.rewrites;
+        let awaits_checkpoint =
+            |log: &ShardLog| log.retention.rule() == KeepRule::Checkpointed && log.last_needed_in(segment).is_some();
+        rewrites.is_sparing = has_garbage
+            && required.is_some()
+            && rewrites.oldest_at_checkpoint.is_some_and(|outlasting| outlasting != segment)
+            && rewrites.spared_reviews < SPARING_REVIEWS
+            && shards.logs.iter().any(awaits_checkpoint);
         rewrites.due_reviews = is_due.then(|| rewrites.due_reviews.unwrap_or(0));
         rewrites.is_blocked = is_due && required.is_none();
         rewrites.is_active = has_garbage && required.is_some();
@@ -130,7 +141,7 @@ impl SpaceKeeper {
         let is_patient = is_due && !rewrites.has_waited();
         rewrites.kept_bytes = required.filter(|_| has_garbage || is_patient).map_or(0, |bytes| bytes + margin_bytes);
         let spare_bytes = ((room_bytes - required?) / 4).min(head.segment_bytes / 8);
-        has_garbage.then(|| SegmentRewrite::new(segment, spare_bytes))
+        (has_garbage && !rewrites.is_sparing).then(|| SegmentRewrite::new(segment, spare_bytes))
     }
 
     /// Returns the room that later rewrites need besides the segments that earlier rewrites free. The copies of a full

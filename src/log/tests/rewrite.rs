@@ -96,6 +96,32 @@ pub(super) fn sample() -> (Log<MemDisk>, Vec<Entry>) {
 }
 
 #[test]
+fn records_of_an_engine_are_rewritten_only_if_no_checkpoint_comes() {
+    for has_checkpoint in [true, false] {
+        let mut log = start(Image::default());
+        log.set_rule(QUIET, crate::types::KeepRule::Checkpointed);
+        append_quiet(&mut log, 700);
+        log.set_saved(QUIET, Index(1));
+        consume_segments(&mut log, 2);
+        append_quiet(&mut log, 700);
+        for _ in 0..10_000 {
+            turn(&mut log);
+            if log.room_for(2000).is_ok() {
+                consume(&mut log);
+            }
+        }
+        assert_eq!((log.room_for(2000), log.space().rewritten_bytes()), (Err(NoRoom::Busy), 0));
+        if has_checkpoint {
+            log.set_saved(QUIET, Index(2));
+        } else {
+            (0..20).for_each(|_| log.review_space());
+        }
+        consume_segments(&mut log, SEGMENTS);
+        assert_eq!(log.space().rewritten_bytes() == 0, has_checkpoint);
+    }
+}
+
+#[test]
 fn rewritten_entries_keep_their_members_and_releases_over_restarts() {
     let (mut log, entries) = sample();
     for _ in 0..12 {

@@ -34,8 +34,12 @@ use crate::wire::attach::history_of;
 use crate::wire::client::{ResyncProblem, ResyncReceipt};
 use crate::wire::engine::ReportedTime;
 
-/// Interval at which the keeper looks for finished checkpoints.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest and the longest interval at which the keeper looks for finished checkpoints.
+const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const LOOK_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// The number of looks between two checkpoints, so that a log which laps fast is freed soon.
+const LOOKS_PER_CHECKPOINT: u32 = 32;
 
 /// Interval at which the keeper asks its peers for a checkpoint that this node needs.
 const FETCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,6 +75,9 @@ pub(super) struct Keeper {
     /// The newest checkpoint, if it is damaged.
     damaged: Option<PathBuf>,
     next_fetch: Instant,
+    /// The time of the last report to the lanes, and the time between the last two reports.
+    reported_at: Instant,
+    report_gap: Duration,
     /// The number of the last ordered fetch that has begun.
     ordered: u32,
     problems: ProblemLog,
@@ -104,6 +111,8 @@ impl Keeper {
             damage_reports,
             damaged: None,
             next_fetch: Instant::now(),
+            reported_at: Instant::now(),
+            report_gap: Duration::ZERO,
             ordered: 0,
             problems: ProblemLog::default(),
             label_problems: ProblemLog::default(),
@@ -113,15 +122,22 @@ impl Keeper {
     pub(super) fn run(mut self, stopped: &Receiver<()>) {
         // Waits for the time between two steps. Returns false if the node stops.
         let pause = |time: Duration| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
-        while pause(LOOK_INTERVAL) {
+        while pause(self.look_interval()) {
             self.look();
             self.fetch_as_ordered(&pause);
             // A longer pause follows a failure of the own disk.
-            let has_news = self.table.hints.take_peer_checkpoint();
-            if Instant::now() + if has_news { FETCH_INTERVAL } else { Duration::ZERO } >= self.next_fetch {
+            if self.table.hints.take_peer_checkpoint() && Instant::now() + FETCH_INTERVAL >= self.next_fetch {
+                self.next_fetch = Instant::now();
+            }
+            if Instant::now() >= self.next_fetch {
                 self.fetch(&pause);
             }
         }
+    }
+
+    fn look_interval(&self) -> Duration {
+        let gap = self.report_gap.max(self.reported_at.elapsed());
+        (gap / LOOKS_PER_CHECKPOINT).clamp(LOOK_INTERVAL_MIN, LOOK_INTERVAL_MAX)
     }
 
     /// Reports the newest checkpoint to the lanes if it has changed, and deletes those that nobody uses.
@@ -200,6 +216,7 @@ impl Keeper {
         self.table.hints.has_unmatched_mark.store(has_unmatched, Ordering::Relaxed);
         let saved = marked.unwrap_or(&self.covered).iter().copied().chain(core::iter::repeat(Index::ZERO));
         self.table.set_saved((0..self.config.shards).map(ShardId).zip(saved));
+        self.report_gap = core::mem::replace(&mut self.reported_at, Instant::now()).elapsed();
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.on_checkpoint(Instant::now());
         }
