@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use super::direct_io::disk_error;
@@ -51,14 +51,22 @@ impl JournalFiles {
         Ok((journal, contents))
     }
 
-    /// Writes one copy after the other, durably.
+    /// Writes both copies durably.
     fn write(&mut self, write: &JournalWrite) -> Result<(), DiskError> {
-        let failure = write.order.into_iter().find_map(|copy| {
-            let file = self.files.get(copy)?;
-            let error = file.write_all_at(&write.bytes, write.offset as u64).and_then(|()| file.sync_data()).err()?;
-            Some(disk_error("write the journal", self.paths[copy].display(), error))
+        let [first, second] = write.order;
+        let written = thread::scope(|scope| {
+            let spawn = || thread::Builder::new().spawn_scoped(scope, || self.write_copy(second, write)).ok();
+            let helper = write.is_parallel.then(spawn).flatten();
+            self.write_copy(first, write)?;
+            helper.map_or_else(|| self.write_copy(second, write), |it| it.join().expect("a write does not panic"))
         });
-        failure.map_or(Ok(()), |error| self.give_up(error))
+        written.or_else(|error| self.give_up(error))
+    }
+
+    fn write_copy(&self, copy: usize, write: &JournalWrite) -> Result<(), DiskError> {
+        let Some(file) = self.files.get(copy) else { return Ok(()) };
+        let written = file.write_all_at(&write.bytes, write.offset as u64).and_then(|()| file.sync_data());
+        written.map_err(|error| disk_error("write the journal", self.paths[copy].display(), error))
     }
 
     /// Returns the next write, or `None` if the disk is being dropped. Checks the copies meanwhile.
@@ -185,9 +193,19 @@ impl JournalThread {
             return None;
         }
         let result = self.results.try_recv().ok()?;
+        Some(self.end_write(result))
+    }
+
+    pub(super) fn write_blocking(&mut self, write: JournalWrite) -> Result<(), DiskError> {
+        self.start(write);
+        let result = self.results.recv().expect("the thread runs until it is dropped");
+        self.end_write(result)
+    }
+
+    fn end_write(&mut self, result: Result<bool, DiskError>) -> Result<(), DiskError> {
         self.is_writing = false;
-        self.is_dropped |= matches!(result, Ok(true));
-        Some(result.map(drop))
+        self.is_dropped |= result?;
+        Ok(())
     }
 }
 
@@ -208,7 +226,7 @@ mod tests {
     use crate::support::temp_dir;
 
     fn write(offset: usize, bytes: &[u8]) -> JournalWrite {
-        JournalWrite { order: [0, 1], offset, bytes: bytes.to_vec() }
+        JournalWrite { order: [0, 1], is_parallel: offset > 0, offset, bytes: bytes.to_vec() }
     }
 
     #[test]
@@ -228,7 +246,9 @@ mod tests {
         let paths = ["a", "b"].map(|name| directory.path().join(name));
         let (mut files, _) = JournalFiles::open(paths.clone()).unwrap();
         files.files[1] = File::open(&paths[1]).unwrap();
-        assert!(files.write(&write(0, b"first")).unwrap_err().location.ends_with("/b"));
+        for offset in [0, 4096] {
+            assert!(files.write(&write(offset, b"first")).unwrap_err().location.ends_with("/b"));
+        }
         assert!(paths.iter().all(|path| path.exists()));
 
         files.files[1] = OpenOptions::new().write(true).open("/dev/full").unwrap();

@@ -461,6 +461,10 @@ impl Disk for FileDisk {
         self.journal.as_mut().expect("the disk keeps a journal").start(write);
     }
 
+    fn write_journal_blocking(&mut self, write: JournalWrite) -> Result<(), DiskError> {
+        self.journal.as_mut().expect("the disk keeps a journal").write_blocking(write)
+    }
+
     fn has_dropped_journal(&self) -> bool {
         self.journal.as_ref().is_some_and(|journal| journal.is_dropped)
     }

@@ -119,13 +119,15 @@ pub trait SegmentSource {
 /// Sequence with which a disk reports a write of the journal. No batch reaches it.
 pub(crate) const JOURNAL_WRITE: WriteSequence = WriteSequence(u64::MAX - 2);
 
-/// The same bytes for both copies of a log's journal. One copy must be durable before the write of the other begins.
+/// The same bytes for both copies of a log's journal.
 #[doc(hidden)]
 #[derive(Debug)]
 #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
 pub struct JournalWrite {
     /// The numbers of the copies, 0 and 1, in the order of their writes.
     pub(crate) order: [usize; 2],
+    /// Whether the second write may begin before the first copy is durable.
+    pub(crate) is_parallel: bool,
     pub(crate) offset: usize,
     pub(crate) bytes: Vec<u8>,
 }
@@ -165,6 +167,12 @@ pub trait Disk: SegmentSource {
     /// `JOURNAL_WRITE`. Only a node's logs keep a journal.
     #[doc(hidden)]
     fn write_journal(&mut self, write: JournalWrite) {
+        unreachable!("this disk has no journal for a write at byte {}", write.offset);
+    }
+
+    /// Writes the log's journal, and blocks until it is durable. For start-up, before any other write of the journal.
+    #[doc(hidden)]
+    fn write_journal_blocking(&mut self, write: JournalWrite) -> Result<(), DiskError> {
         unreachable!("this disk has no journal for a write at byte {}", write.offset);
     }
 

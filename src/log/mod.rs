@@ -90,6 +90,8 @@ pub use self::format::members::{BaseContent, NamedMembers};
 pub use self::format::{assemble, record};
 #[cfg(any(feature = "node", feature = "sim"))]
 pub(crate) use self::journal::first_journal;
+#[cfg(any(test, feature = "sim"))]
+pub(crate) use self::journal::journaled_terms;
 use self::keeper::SpaceKeeper;
 #[cfg(feature = "node")]
 pub(crate) use self::keeper::room::record_bytes_max;

@@ -281,9 +281,9 @@ impl LaneBuilder {
         opened.disk_mut().keep_journal(files, reactor)?;
         let copies = copies.each_ref().map(Vec::as_slice);
         if self.is_copy {
-            return Ok(Some(opened.open_journal_of_copy(copies, shards)));
+            return opened.open_journal_of_copy(copies, shards).map(Some);
         }
-        let covered = opened.open_journal(copies, shards);
+        let covered = opened.open_journal(copies, shards)?;
         if covered < shards.len() && opened.describe_hole().is_some() {
             let what = "the log has a hole and no journal, so the node takes lost votes and terms from its peers";
             log(Level::Warning, format_args!("lane {}: {what}", self.lane));

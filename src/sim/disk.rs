@@ -358,6 +358,9 @@ impl Environment {
         if is_spike || state.disk.is_slow {
             took *= 100;
         }
+        if matches!(op, DiskOp::Journal(JournalWrite { is_parallel: false, .. })) {
+            took *= 2;
+        }
         if matches!(op, DiskOp::Journal(_)) && state.disk.journal_delay_ns > 0 {
             took += random.between(state.disk.journal_delay_ns / 2, state.disk.journal_delay_ns);
         }
@@ -552,6 +555,11 @@ impl Disk for SimDisk {
 
     fn write_journal(&mut self, write: JournalWrite) {
         self.start(DiskOp::Journal(write));
+    }
+
+    fn write_journal_blocking(&mut self, write: JournalWrite) -> Result<(), DiskError> {
+        self.env.borrow_mut().nodes[self.node].disk.journal.write(&write);
+        Ok(())
     }
 
     fn can_discard(&self) -> bool {

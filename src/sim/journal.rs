@@ -5,7 +5,7 @@ use super::environment::Environment;
 use super::simulator::Simulator;
 use crate::io::JournalWrite;
 use crate::limits::BLOCK_BYTES_MAX;
-use crate::log::{Log, LogOptions, RecoveredShard, first_journal};
+use crate::log::{Log, LogOptions, RecoveredShard, first_journal, journaled_terms};
 use crate::types::random::{Random, mix};
 
 /// Minimum length of a copy. It is small, so that snapshots are frequent.
@@ -65,16 +65,22 @@ impl JournalCopies {
         self.is_established |= self.covers_all;
     }
 
-    /// Ends a write in the middle of either copy.
+    /// Ends a write in the middle of either copy, or of both copies.
     pub(super) fn tear(&mut self, write: &JournalWrite, random: &mut Random) {
         let [mut torn, second] = write.order;
-        if random.chance(500_000) {
+        if write.is_parallel {
+            self.tear_copy(second, write, random);
+        } else if random.chance(500_000) {
             self.write_copy(torn, write.offset, &write.bytes);
             torn = second;
         }
+        self.tear_copy(torn, write, random);
+    }
+
+    fn tear_copy(&mut self, copy: usize, write: &JournalWrite, random: &mut Random) {
         for (at, sector) in (write.offset..).step_by(SECTOR_BYTES).zip(write.bytes.chunks(SECTOR_BYTES)) {
             if random.chance(500_000) {
-                self.write_copy(torn, at, sector);
+                self.write_copy(copy, at, sector);
             }
         }
     }
@@ -98,26 +104,35 @@ impl Environment {
 }
 
 impl Simulator {
-    /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it.
+    /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it, and
+    /// that it has each term in which the node has promised anything.
     pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
         self.env.borrow_mut().move_directory(node);
         self.env.borrow_mut().damage_journal(node);
         let options = self.log_options(node);
         self.env.borrow_mut().nodes[node].disk.journal.begin(&options);
         let JournalCopies { copies, is_established, .. } = self.env.borrow().nodes[node].disk.journal.clone();
+        let copies = copies.each_ref().map(Vec::as_slice);
         if self.env.borrow().nodes[node].disk.copy_state.is_copy {
-            let doubts_write = log.open_journal_of_copy(copies.each_ref().map(Vec::as_slice), shards);
+            let doubts_write = log.open_journal_of_copy(copies, shards).expect("a blocking write does not fail here");
             let disk = &mut self.env.borrow_mut().nodes[node].disk;
             disk.copy_state.doubts_write = doubts_write;
             disk.journal.covers_all = false;
             disk.journal.is_established = false;
             return;
         }
-        let covered = log.open_journal(copies.each_ref().map(Vec::as_slice), shards);
+        let covered = log.open_journal(copies, shards).expect("a blocking write does not fail here");
         let env = &mut *self.env.borrow_mut();
         env.nodes[node].disk.journal.covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));
         if is_established && covered < shards.len() {
             env.oracle.fail(format!("node {} has lost its journal, although one copy is whole", node + 1));
+        }
+        for (shard, term) in journaled_terms(&options, copies).into_iter().filter(|_| is_established) {
+            let promised = env.oracle.announced_term(node, shard);
+            if term < promised {
+                let id = node + 1;
+                env.oracle.fail(format!("shard {shard}: node {id} had sent term {promised}; its journal has {term}"));
+            }
         }
     }
 }

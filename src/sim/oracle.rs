@@ -64,8 +64,10 @@ struct ObservedShard {
     before_first: Index,
     /// The last entry with members that was committed and durable on this node.
     members: Index,
-    /// The highest term that the node has sent, over all restarts.
+    /// The highest term that the node has sent, over all restarts. Requests for votes promise nothing, and do not count.
     announced_term: Term,
+    /// The last term in which the node has requested votes, as far as it still has that term.
+    requested_term: Term,
     /// Whether the node has started, and the shard takes no part yet.
     is_suspended: bool,
 }
@@ -174,6 +176,10 @@ impl Oracle {
             let term = message.term();
             match message {
                 Message::PreVote { .. } | Message::PreVoteReply { .. } => continue,
+                Message::RequestVote { .. } => {
+                    self.observed[from][shard.0 as usize].requested_term = term;
+                    continue;
+                }
                 Message::Append { .. } => self.record_leader(shard, term, from),
                 Message::VoteGranted(_) => {
                     let vote = *self.votes.entry((shard, term, from)).or_insert(to);
@@ -222,6 +228,7 @@ impl Oracle {
     ) {
         let seen = &mut self.observed[node][shard.0 as usize];
         (seen.is_suspended, seen.commit) = (true, Index::ZERO);
+        seen.requested_term = seen.requested_term.min(log.shard(shard).vote().term);
         if log.shard(shard).is_in_doubt() {
             seen.durable = EntryId::default();
             seen.members = Index::ZERO;
@@ -234,6 +241,10 @@ impl Oracle {
             seen.durable = EntryId::default();
         }
         self.counts.surveys += 1;
+    }
+
+    pub(super) fn announced_term(&self, node: usize, shard: ShardId) -> Term {
+        self.observed[node][shard.0 as usize].announced_term
     }
 
     pub(super) fn is_suspended(&self, node: usize, shard: ShardId) -> bool {
@@ -251,6 +262,7 @@ impl Oracle {
         let shard = status.shard;
         self.check_votes_are_kept(node, status);
         let seen = &mut self.observed[node][shard.0 as usize];
+        seen.requested_term = seen.requested_term.min(status.term);
         let (durable, sent_term, known_members) = (seen.durable, seen.announced_term, seen.members);
         // A suspended shard may have taken the base of a peer, which supersedes all entries of earlier terms. In the
         // turn in which it resumes, a later leader may also replace an entry that no node has committed.
@@ -274,9 +286,9 @@ impl Oracle {
     fn check_votes_are_kept(&mut self, node: usize, status: &ShardStatus) {
         let shard = status.shard;
         let mut later = self.votes.range((shard, Term(status.term.0 + 1), 0)..(shard, Term(u64::MAX), 0));
-        let counts_on = |candidate: usize, term| self.observed[candidate][shard.0 as usize].announced_term == term;
-        if let Some(((_, term, _), to)) = later.find(|((_, term, voter), to)| *voter == node && counts_on(**to, *term))
-        {
+        let seen = self.observed.iter().map(|shards| &shards[shard.0 as usize]);
+        let terms: Vec<Term> = seen.map(|seen| seen.announced_term.max(seen.requested_term)).collect();
+        if let Some(((_, term, _), to)) = later.find(|((_, term, voter), to)| *voter == node && terms[**to] == *term) {
             let now = status.term;
             self.fail(format!(
                 "shard {shard}: node {} voted for {} in term {term}, and starts in {now}",
@@ -285,9 +297,7 @@ impl Oracle {
             ));
         }
         // A vote counts for nobody once both the voter and the candidate have lost its term.
-        self.votes.retain(|&(of, term, voter), to| {
-            (of, voter) != (shard, node) || term <= status.term.max(self.observed[*to][shard.0 as usize].announced_term)
-        });
+        self.votes.retain(|&(of, term, voter), to| (of, voter) != (shard, node) || term <= status.term.max(terms[*to]));
     }
 
     /// Checks the state of a node after a turn. Returns the range of entries that it newly reports as committed.

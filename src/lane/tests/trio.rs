@@ -264,7 +264,7 @@ fn open(
     let journal = disk.journal.clone();
     let mut log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
     if !journal.is_empty() {
-        log.0.open_journal([&journal; 2], &mut log.1);
+        log.0.open_journal([&journal; 2], &mut log.1).unwrap();
     }
     let options = LaneOptions {
         node: id(node),

@@ -1,6 +1,6 @@
 //! Calls that append to a log, and to its journal.
 
-use crate::io::Disk;
+use crate::io::{Disk, DiskError};
 use crate::limits::RECORD_HEADER_BYTES;
 use crate::log::Log;
 use crate::log::events::{NewEntry, NoRoom, RecoveredShard};
@@ -129,11 +129,17 @@ impl<D: Disk> Log<D> {
     /// durable, and without frames if the log was written without them since. Without a readable journal,
     /// each shard that may have had an entry gets a [lost](Charter::is_lost) charter.
     ///
-    /// Updates the votes in `recovered`. Returns the number of shards that the copies have covered.
+    /// Updates the votes in `recovered`. Returns the number of shards that the copies have covered. If the log has a
+    /// vote that the journal lacks, this blocks until the journal has it, because the node may promise it at once.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
-    pub(crate) fn open_journal(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> usize {
+    pub(crate) fn open_journal(
+        &mut self,
+        copies: [&[u8]; 2],
+        recovered: &mut [RecoveredShard],
+    ) -> Result<usize, DiskError> {
         let journal = self.writer.journal_mut();
         let covered = journal.open(copies, &mut self.shards);
+        let lacks_vote = self.shards.logs.iter().enumerate().any(|(position, log)| journal.lacks_vote(position, log));
         for (position, (log, shard)) in self.shards.logs.iter_mut().zip(recovered).enumerate() {
             if let Some(vote) = journal.restored_vote(position, log) {
                 log.vote = vote;
@@ -142,10 +148,14 @@ impl<D: Disk> Log<D> {
             if covered.is_none() && (log.last.index.0 > 0 || log.is_in_doubt) {
                 log.retention.charter = Charter::default().lost();
             }
+            journal.catch_up(position, log);
             journal.cover(position, log);
         }
+        if lacks_vote {
+            self.writer.write_journal_blocking(&mut self.disk, &self.shards)?;
+        }
         self.write_journal();
-        covered.unwrap_or(0)
+        Ok(covered.unwrap_or(0))
     }
 
     /// Like [`Log::open_journal`], for a copy of a data directory. The original may have had later votes and entries,
@@ -154,16 +164,20 @@ impl<D: Disk> Log<D> {
     /// Returns the write after which the log and its journal state these doubts. Until that write is durable, each
     /// start must call this function again.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
-    pub(crate) fn open_journal_of_copy(&mut self, copies: [&[u8]; 2], recovered: &mut [RecoveredShard]) -> u64 {
+    pub(crate) fn open_journal_of_copy(
+        &mut self,
+        copies: [&[u8]; 2],
+        recovered: &mut [RecoveredShard],
+    ) -> Result<u64, DiskError> {
         for log in &mut self.shards.logs {
             self.repairer.doubts_mut().begin_doubt(log);
         }
-        self.open_journal(copies, recovered);
+        self.open_journal(copies, recovered)?;
         self.writer.journal_mut().uncover_all();
         for position in 0..self.shards.logs.len() {
             self.writer.append_vote_again(&mut self.disk, &mut self.shards, position, Priority::High);
         }
-        self.writer.newest_write()
+        Ok(self.writer.newest_write())
     }
 
     /// Returns whether the journal covers the shard, so that no hole has taken its vote.

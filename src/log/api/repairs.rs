@@ -144,6 +144,7 @@ impl<D: Disk> Log<D> {
         let peers = &[peers, &[&journal]].concat();
         self.shards.link(position, ClusterId(self.writer.head().identity.cluster), chain, peers);
         self.repairer.doubts_mut().note_linked(&self.shards);
+        self.writer.journal_mut().catch_up(position, &self.shards.logs[position]);
         // The hole may have held the first entries of a writer, and all batches that say so.
         if peers.iter().any(|peer| peer.has_writers) {
             self.writer.require_version(NUMBERED_LOG);

@@ -14,8 +14,8 @@
 //!        31  kind       u8   1: snapshot; 2: addition
 //!        32  len_bytes  u64  of the facts, in the format of `facts.rs`
 //! ```
-//! Little-endian. Both copies get the same writes, one copy after the other, so a crash tears at most one copy. A
-//! snapshot overwrites a whole copy.
+//! Little-endian. Both copies get the same writes. A frame that changes one sector goes to both at once, because a crash
+//! cannot split it. Other frames go to one copy after the other. A snapshot overwrites a whole copy.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -23,6 +23,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use crate::limits::BLOCK_BYTES_MAX;
+use crate::log::format::batch::BLOCK_BYTES_MIN;
 use crate::log::identity::LogIdentity;
 use crate::types::crc32c;
 
@@ -68,6 +69,11 @@ pub(super) fn encode(owner: &LogIdentity, number: u64, kind: FactsKind, facts: &
     frame[..CRC_BYTES].copy_from_slice(&crc.to_le_bytes());
     frame.resize(frame.len().next_multiple_of(FRAME_ALIGNMENT), 0);
     frame
+}
+
+/// Returns whether only the first sector of an addition differs from the zeros that it replaces.
+pub(super) fn fits_a_sector(frame: &[u8]) -> bool {
+    frame[BLOCK_BYTES_MIN..].iter().all(|byte| *byte == 0)
 }
 
 /// Returns the header and the facts of the frame at the beginning of these bytes, if it is whole and of this log.

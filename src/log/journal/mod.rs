@@ -1,11 +1,14 @@
 //! The *journal* of a log: each shard's vote, the beginnings of its terms, and its members, in two copies outside the
 //! log. A hole in the log then takes no vote, and no entry whose identity is unknown. `docs/recovery.md` argues why.
 //!
-//! The journal has one rule: it is written first. A batch with a new vote, a new term or members reaches the disk only
-//! after both copies have that fact. Other batches need no write of the journal.
+//! The journal has one rule: a batch with a new vote, a new term or members counts as durable only after both copies
+//! have that fact, and no later batch reaches the disk before. Other batches need no write of the journal.
 //!
-//! The journal also has each shard's [charter](crate::types::Charter), by the same rule. The log itself does not, so
-//! its format stays.
+//! A batch is written *beside* the journal if its only facts are votes, and a no-op that ends the batch and names its
+//! predecessor. A start that finds such a batch needs no journal to understand it. Any other batch with facts is
+//! written after the journal.
+//!
+//! The journal also has each shard's [charter](crate::types::Charter). The log itself does not, so its format stays.
 //!
 //! The journal *covers* a shard from a moment at which the log knows everything about that shard. A shard with a hole
 //! and without a journal asks its peers, and stays uncovered meanwhile.
@@ -18,14 +21,23 @@ use alloc::vec::Vec;
 use self::facts::{JournalFact, ShardFacts, precedes};
 use self::frames::{FRAME_ALIGNMENT, FactsKind};
 use crate::io::JournalWrite;
+use crate::log::format::record::{RecordHeader, RecordKind};
 use crate::log::identity::LogIdentity;
 use crate::log::shards::sketch::{LogSketch, TermMembers};
 use crate::log::shards::term_tree::TermTree;
 use crate::log::shards::{ShardLog, Shards};
-use crate::types::{EntryId, NodeId, ShardId, Vote};
+use crate::types::{NodeId, ShardId, Vote};
 
 /// A copy has room for at least this many times its snapshot, so that snapshots are rare.
 const SNAPSHOTS_PER_COPY: usize = 4;
+
+/// The first batch that needs a write of the journal.
+#[derive(Clone, Copy, Debug)]
+struct AwaitingBatch {
+    sequence: u64,
+    /// Whether the batch may reach the disk before the journal.
+    is_beside: bool,
+}
 
 /// The facts of a log's journal, and the progress of their writes.
 #[derive(Debug)]
@@ -40,9 +52,11 @@ pub(super) struct LogJournal {
     /// Whether the next write must be a snapshot.
     is_snapshot_due: bool,
     /// The first batch that waits for a write which has not begun.
-    pending_for: Option<u64>,
+    pending_for: Option<AwaitingBatch>,
     /// The first batch that waits for the write in flight.
-    writing_for: Option<u64>,
+    writing_for: Option<AwaitingBatch>,
+    /// Whether the open batch begins a term beside the journal.
+    has_open_start: bool,
     /// The number of the newest frame.
     number: u64,
     /// The offset of the next frame in each copy.
@@ -65,6 +79,7 @@ impl LogJournal {
             is_snapshot_due: false,
             pending_for: None,
             writing_for: None,
+            has_open_start: false,
             number: 0,
             offset: 0,
             order: [0, 1],
@@ -94,8 +109,24 @@ impl LogJournal {
     /// A crash may have left that vote in one copy only. The node therefore does not grant it again, and votes for
     /// itself instead.
     pub(super) fn restored_vote(&self, position: usize, log: &ShardLog) -> Option<Vote> {
-        let facts = self.shards[position].as_ref().filter(|facts| log.is_in_doubt && facts.vote != log.vote)?;
+        let is_in_doubt = log.is_in_doubt && !self.lacks_vote(position, log);
+        let facts = self.shards[position].as_ref().filter(|facts| is_in_doubt && facts.vote != log.vote)?;
         Some(Vote { term: facts.vote.term, candidate: facts.vote.candidate.map(|_| NodeId(self.owner.node)) })
+    }
+
+    /// Returns whether the journal covers the shard, and the log has a later vote.
+    pub(super) fn lacks_vote(&self, position: usize, log: &ShardLog) -> bool {
+        self.shards[position].as_ref().is_some_and(|facts| precedes(facts.vote, log.vote))
+    }
+
+    /// Adds the facts of a last batch that a crash has kept from the journal, as far as the log knows them.
+    pub(super) fn catch_up(&mut self, position: usize, log: &ShardLog) {
+        self.note_vote(position, log);
+        let terms = if log.is_unlinked() { Vec::new() } else { log.terms() };
+        if let Some((&first, earlier)) = terms.split_last().filter(|(first, _)| **first == log.last) {
+            let previous = earlier.last().unwrap_or(&log.before).term;
+            self.add_fact(position, log.shard, JournalFact::TermStart { first, previous }, false);
+        }
     }
 
     /// Adds all facts of a shard, if the log knows everything about that shard.
@@ -128,57 +159,83 @@ impl LogJournal {
     pub(super) fn note_charter(&mut self, log: &ShardLog) {
         if log.charter().is_journaled() && !self.shards.is_empty() {
             JournalFact::Charter(log.charter()).encode(log.shard, &mut self.pending);
-            self.hold_next_batch();
+            self.await_write(false);
         }
     }
 
     /// Notes the shard's present vote.
     pub(super) fn note_vote(&mut self, position: usize, log: &ShardLog) {
-        self.add_fact(position, log.shard, JournalFact::Vote(log.vote));
+        // A vote names the shard's last entry, and may outlast it.
+        if self.has_open_start {
+            self.hold_open_batch();
+        }
+        self.add_fact(position, log.shard, JournalFact::Vote(log.vote), true);
     }
 
-    /// Notes an entry that is about to follow the shard's last entry, if a term begins with it.
+    /// Notes an entry that is about to follow the shard's last entry.
     #[inline]
-    pub(super) fn note_entry(&mut self, position: usize, log: &ShardLog, first: EntryId) {
-        if first.term != log.last.term {
-            self.add_fact(position, log.shard, JournalFact::TermStart { first, previous: log.last.term });
+    pub(super) fn note_entry(&mut self, position: usize, log: &ShardLog, entry: &RecordHeader) {
+        if self.has_open_start {
+            self.hold_open_batch();
+        }
+        if entry.term != log.last.term.0 {
+            let is_beside = entry.kind() == Some(RecordKind::Noop) && entry.predecessor() == Some(log.last);
+            let start = JournalFact::TermStart { first: entry.id(), previous: log.last.term };
+            self.has_open_start = self.add_fact(position, log.shard, start, is_beside) && is_beside;
         }
     }
 
     /// Notes the members that the shard's last entry names.
     pub(super) fn note_members(&mut self, position: usize, log: &ShardLog) {
         let named = log.members.last().expect("the last entry names members");
-        self.add_fact(position, log.shard, JournalFact::Members(TermMembers { term: log.last.term.0, named }));
+        self.add_fact(position, log.shard, JournalFact::Members(TermMembers { term: log.last.term.0, named }), false);
     }
 
     /// Notes that the shard's log has jumped to a peer's base. The journal has not seen the entries before that base.
     pub(super) fn note_jump(&mut self, position: usize, log: &ShardLog) {
-        self.add_fact(position, log.shard, JournalFact::Base(log.before));
+        self.add_fact(position, log.shard, JournalFact::Base(log.before), false);
     }
 
+    /// Returns whether the fact is new.
     #[cold]
-    fn add_fact(&mut self, position: usize, shard: ShardId, fact: JournalFact) {
-        let Some(Some(facts)) = self.shards.get_mut(position) else { return };
-        if facts.apply(fact) {
+    fn add_fact(&mut self, position: usize, shard: ShardId, fact: JournalFact, is_beside: bool) -> bool {
+        let Some(Some(facts)) = self.shards.get_mut(position) else { return false };
+        let is_new = facts.apply(fact);
+        if is_new {
             fact.encode(shard, &mut self.pending);
-            self.hold_next_batch();
+            self.await_write(is_beside);
         }
+        is_new
     }
 
     fn request_snapshot(&mut self) {
         self.is_snapshot_due = true;
-        self.hold_next_batch();
+        self.await_write(false);
     }
 
-    fn hold_next_batch(&mut self) {
-        let first = *self.pending_for.get_or_insert(self.sealed + 1);
-        assert!(self.writing_for.is_none_or(|earlier| earlier <= first), "batches wait for the journal in order");
+    /// Lets the open batch wait for the next write.
+    fn await_write(&mut self, is_beside: bool) {
+        let first = self.pending_for.get_or_insert(AwaitingBatch { sequence: self.sealed + 1, is_beside }).sequence;
+        assert!(self.writing_for.is_none_or(|earlier| earlier.sequence <= first), "batches wait in order");
+        if !is_beside {
+            self.hold_open_batch();
+        }
+    }
+
+    /// Keeps the open batch from the disk until the journal has its facts.
+    #[cold]
+    fn hold_open_batch(&mut self) {
+        self.has_open_start = false;
+        for batch in [&mut self.writing_for, &mut self.pending_for].into_iter().flatten() {
+            batch.is_beside &= batch.sequence <= self.sealed;
+        }
     }
 
     #[inline]
     pub(super) fn note_sealed(&mut self, sequence: u64) {
         debug_assert_eq!(sequence, self.sealed + 1, "the journal learns of every batch");
         self.sealed = sequence;
+        self.has_open_start = false;
     }
 
     /// Notes that both copies have the write in flight.
@@ -192,10 +249,17 @@ impl LogJournal {
         (self.number - u64::from(is_writing), is_writing)
     }
 
-    /// Returns whether the batch with this sequence must wait for the journal.
+    /// Returns the first batch that cannot be durable yet, because it needs a write of the journal.
+    #[inline]
+    pub(super) fn first_awaiting(&self) -> u64 {
+        self.writing_for.or(self.pending_for).map_or(u64::MAX, |batch| batch.sequence)
+    }
+
+    /// Returns whether the batch with this sequence must not reach the disk yet.
     #[inline]
     pub(super) fn holds_back(&self, sequence: u64) -> bool {
-        self.writing_for.or(self.pending_for).is_some_and(|first| first <= sequence)
+        let holds = |batch: AwaitingBatch| batch.sequence + u64::from(batch.is_beside) <= sequence;
+        self.writing_for.is_some_and(holds) || self.pending_for.is_some_and(holds)
     }
 
     /// Returns the next write, if one is due and none is in flight.
@@ -210,14 +274,15 @@ impl LogJournal {
         let offset = self.offset;
         if !core::mem::take(&mut self.is_snapshot_due) && offset + addition.len() <= self.len_bytes {
             self.offset += addition.len();
-            return Some(JournalWrite { order: self.order, offset, bytes: addition });
+            let is_parallel = frames::fits_a_sector(&addition);
+            return Some(JournalWrite { order: self.order, is_parallel, offset, bytes: addition });
         }
         let mut snapshot = frames::encode(&owner, self.number, FactsKind::Snapshot, &self.snapshot(shards));
         self.offset = snapshot.len();
         self.len_bytes = self.len_bytes.max(SNAPSHOTS_PER_COPY * snapshot.len()).next_multiple_of(FRAME_ALIGNMENT);
         // The zeros erase all earlier frames, and reserve the space for the later frames.
         snapshot.resize(self.len_bytes, 0);
-        Some(JournalWrite { order: self.order, offset: 0, bytes: snapshot })
+        Some(JournalWrite { order: self.order, is_parallel: false, offset: 0, bytes: snapshot })
     }
 
     /// Forgets the dropped entries, and encodes all other facts.
@@ -237,7 +302,7 @@ impl LogJournal {
     }
 
     /// Replays the facts that the copies hold. Returns false and covers no shard if they are incomplete, or older than
-    /// the log.
+    /// the log before its last batch.
     fn replay(&mut self, mut bytes: &[u8], shards: &mut Shards) -> bool {
         while let Some((shard, fact)) = JournalFact::decode(&mut bytes) {
             match (shards.find(shard), fact) {
@@ -246,10 +311,8 @@ impl LogJournal {
                 (None, _) => {}
             }
         }
-        let is_older = |(facts, log): (&Option<ShardFacts>, &ShardLog)| {
-            facts.as_ref().is_some_and(|facts| precedes(facts.vote, log.vote))
-        };
-        if !bytes.is_empty() || self.shards.iter().zip(&shards.logs).any(is_older) {
+        let mut earlier_votes = (0..shards.logs.len()).filter(|position| !shards.has_last_vote(*position));
+        if !bytes.is_empty() || earlier_votes.any(|position| self.lacks_vote(position, &shards.logs[position])) {
             self.shards.fill(None);
             return false;
         }
@@ -275,4 +338,16 @@ pub(super) fn term_trees(copies: [&[u8]; 2], owner: &LogIdentity, shards: &mut S
     journal.open(copies, shards);
     let starts = journal.shards.iter().map(|facts| facts.iter().flat_map(ShardFacts::term_starts));
     starts.map(|starts| TermTree(starts.map(|(first, root)| (first.term, root)).collect())).collect()
+}
+
+/// Returns the term of each vote in these copies of a journal.
+#[cfg(any(test, feature = "sim"))]
+pub(crate) fn journaled_terms(
+    options: &crate::log::LogOptions,
+    copies: [&[u8]; 2],
+) -> alloc::collections::BTreeMap<ShardId, crate::types::Term> {
+    let facts = frames::read(&options.identity(), copies).1.unwrap_or_default();
+    let mut bytes = facts.as_slice();
+    let term_of = |(shard, fact)| if let JournalFact::Vote(vote) = fact { Some((shard, vote.term)) } else { None };
+    core::iter::from_fn(|| JournalFact::decode(&mut bytes)).filter_map(term_of).collect()
 }

@@ -282,6 +282,7 @@ fn replay_records<'a>(
     let (mut copies_left, mut committed) = (0, 0);
     shards.begins_late |= header.version >= REWRITTEN_LOG;
     shards.has_writers |= header.version >= NUMBERED_LOG;
+    shards.last_votes.clear();
     for record in records {
         let entry = record.map_err(|malformed| corrupt(place, malformed))?;
         let RecordRef { header: record, payload } = entry;
@@ -301,6 +302,9 @@ fn replay_records<'a>(
         let is_uncommitted_copy = is_copy && record.index > committed;
         copies_left -= u64::from(is_copy);
         log.note_predecessor(&record, 0);
+        if record.term > log.vote.term.0 || record.kind() == Some(RecordKind::Vote) && record.as_vote() != log.vote {
+            shards.last_votes.insert(log.shard);
+        }
         match record.kind() {
             Some(RecordKind::Vote) => {
                 (copies_left, committed) = (record.announced_entries(), record.timestamp);

@@ -18,7 +18,7 @@ pub(super) mod term_tree;
 mod unlinked;
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -127,6 +127,11 @@ impl ShardLog {
     /// Returns whether the log has this entry.
     pub(in crate::log) fn holds(&self, id: EntryId) -> bool {
         id.index > self.before.index && id.index <= self.last.index && self.term_of(id.index) == id.term
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn vote(&self) -> Vote {
+        self.vote
     }
 
     /// Returns the shard's vote as a record, with its commit index and the end of its log.
@@ -477,6 +482,8 @@ pub(in crate::log) struct Shards {
     pub(in crate::log) is_restarted: bool,
     /// The holes that recovery has met, ascending. Each lies in one segment.
     pub(in crate::log) holes: Vec<Range<LogPosition>>,
+    /// The shards whose term or vote has risen in the last replayed batch.
+    pub(in crate::log) last_votes: BTreeSet<ShardId>,
     /// Whether recovery adds the shards that it meets.
     pub(in crate::log) adds_shards: bool,
 }
@@ -493,8 +500,13 @@ impl Shards {
             replaced_from: None,
             is_restarted: false,
             holes: Vec::new(),
+            last_votes: BTreeSet::new(),
             adds_shards: false,
         }
+    }
+
+    pub(in crate::log) fn has_last_vote(&self, position: usize) -> bool {
+        self.last_votes.contains(&self.logs[position].shard)
     }
 
     /// Prepares for an entry that recovery has read at `place`. If the log begins late, any entry can be a shard's

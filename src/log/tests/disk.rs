@@ -203,6 +203,12 @@ impl Disk for MemDisk {
         assert!(self.journal_write.replace(write).is_none());
     }
 
+    fn write_journal_blocking(&mut self, write: crate::io::JournalWrite) -> Result<(), DiskError> {
+        assert_eq!(write.offset, 0, "a start writes a snapshot");
+        self.journal = write.bytes;
+        Ok(())
+    }
+
     fn can_discard(&self) -> bool {
         true
     }

@@ -13,7 +13,7 @@ type Opened = (Log<MemDisk>, Vec<RecoveredShard>);
 
 fn open_with_journal(image: Image, copies: [&[u8]; 2]) -> Opened {
     let (mut log, mut shards) = open_with_peers(image, &BufferPool::new(4)).unwrap();
-    log.open_journal(copies, &mut shards);
+    log.open_journal(copies, &mut shards).unwrap();
     (log, shards)
 }
 
@@ -161,7 +161,7 @@ fn journal_outlasts_a_vote_that_a_start_has_not_found_and_that_comes_back() {
     assert_eq!(*shards[0].vote.get(), vote(1, 1));
     flush(&mut log);
     let (mut next, mut shards) = open_with_peers(whole, &BufferPool::new(4)).unwrap();
-    assert_eq!(next.open_journal([&log.disk().journal; 2], &mut shards), shards.len());
+    assert_eq!(next.open_journal([&log.disk().journal; 2], &mut shards).unwrap(), shards.len());
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn start_overwrites_the_only_whole_copy_last() {
 fn only_batches_with_new_facts_wait_for_the_journal() {
     type Step = fn(&mut Log<MemDisk>);
     let steps: [(Step, bool); 7] = [
-        (|log| log.append_vote(SHARD, vote(1, 1)), true),
+        (|log| log.set_charter(SHARD, crate::types::Charter::default().lost()), true),
         (|log| _ = append(log, 1, 1, b"first of a term"), true),
         (|log| _ = append(log, 1, 1, b"second"), false),
         (|log| append_members(log, 1, voters(3)), true),
@@ -199,6 +199,104 @@ fn only_batches_with_new_facts_wait_for_the_journal() {
         log.disk_mut().writes_journal = true;
         flush(&mut log);
     }
+}
+
+fn append_noop(log: &mut Log<MemDisk>, term: u64) {
+    let last = log.last(SHARD);
+    let entry = new_entry(SHARD.0, id(term, last.index.0 + 1), &[]);
+    log.append(NewEntry { kind: RecordKind::Noop, serial: last.term.0, ..entry }, &[]);
+}
+
+/// Returns a log with an entry of term 1, whose journal makes no further write.
+fn with_stuck_journal() -> Log<MemDisk> {
+    let mut log = new_journaled();
+    log.append_vote(SHARD, vote(1, 1));
+    append(&mut log, 1, 1, b"kept");
+    flush(&mut log);
+    log.disk_mut().writes_journal = false;
+    log
+}
+
+fn elect(log: &mut Log<MemDisk>) {
+    log.append_vote(SHARD, vote(2, 3));
+    append_noop(log, 2);
+}
+
+#[test]
+fn vote_and_noop_are_written_beside_the_journal_and_reported_after_it() {
+    let mut log = with_stuck_journal();
+    let before = log.disk().image.clone();
+    elect(&mut log);
+    assert_eq!(submit_and_poll(&mut log), []);
+    let beside = log.disk().image.clone();
+    assert!(beside.0 != before.0 && log.disk().journal_write.as_ref().unwrap().is_parallel);
+    append(&mut log, 1, 2, b"a later batch");
+    assert_eq!(submit_and_poll(&mut log), []);
+    assert!(log.disk().image.0 == beside.0);
+    log.disk_mut().writes_journal = true;
+    assert_eq!(poll(&mut log).len(), 2);
+}
+
+/// After a hole, only the journal would know where the term of that record begins.
+#[test]
+fn noop_waits_for_the_journal_if_a_record_follows_in_its_batch() {
+    let records: [fn(&mut Log<MemDisk>); 3] =
+        [|log| _ = append(log, 1, 2, b"second"), |log| append_noop(log, 3), |log| log.append_vote(SHARD, vote(3, 1))];
+    for (number, record) in records.into_iter().enumerate() {
+        let mut log = with_stuck_journal();
+        let before = log.disk().image.clone();
+        elect(&mut log);
+        record(&mut log);
+        submit_and_poll(&mut log);
+        assert!(log.disk().image.0 == before.0, "record {number}");
+    }
+}
+
+#[test]
+fn start_completes_a_journal_that_lacks_the_last_batch_before_it_returns() {
+    for has_hole in [false, true] {
+        let mut log = with_stuck_journal();
+        log.disk_mut().writes_journal = true;
+        let lost = written_by(&mut log, |log| _ = append(log, 1, 1, b"lost"));
+        written_by(&mut log, |log| _ = append(log, 1, 1, b"proof"));
+        log.disk_mut().writes_journal = false;
+        elect(&mut log);
+        submit_and_poll(&mut log);
+        let mut image = log.disk().image.clone();
+        if has_hole {
+            image.0.get_mut(&0).unwrap()[lost].fill(0);
+        }
+        let (mut next, shards) = open_with_journal(image, [&log.disk().journal; 2]);
+        assert!(next.is_journaled(SHARD) && !next.shard(SHARD).charter().is_lost());
+        assert_eq!(*shards[0].vote.get(), vote(2, 3));
+        assert!(next.disk().journal_write.is_none() && !next.disk().journal.is_empty());
+        if has_hole {
+            let chain = next.find_chain(SHARD, &[], ChainMeans::Loose).expect("the no-op names its predecessor");
+            next.link(SHARD, &chain, &[]);
+        }
+        assert!(next.writer.journal().sketch(0).unwrap().runs.iter().any(|run| (run.term, run.first) == (2, 4)));
+    }
+}
+
+#[test]
+fn journal_that_lacks_a_vote_before_the_last_batch_is_outdated() {
+    let mut log = with_stuck_journal();
+    let stale = log.disk().journal.clone();
+    log.disk_mut().writes_journal = true;
+    written_by(&mut log, elect);
+    written_by(&mut log, |log| _ = append(log, 1, 2, b"later"));
+    let (mut next, mut shards) = open_with_peers(log.disk().image.clone(), &BufferPool::new(4)).unwrap();
+    assert_eq!(next.open_journal([&stale; 2], &mut shards).unwrap(), 0);
+}
+
+#[test]
+fn copies_of_a_frame_beyond_one_sector_are_written_one_after_the_other() {
+    let mut log = with_stuck_journal();
+    for term in 2..20 {
+        log.append_vote(SHARD, vote(term, 1));
+    }
+    submit_and_poll(&mut log);
+    assert!(!log.disk().journal_write.as_ref().unwrap().is_parallel);
 }
 
 #[test]

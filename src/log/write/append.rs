@@ -130,7 +130,7 @@ impl BatchWriter {
         header: &RecordHeader,
         place: LogPosition,
     ) {
-        self.journal.note_entry(position, &shards.logs[position], header.id());
+        self.journal.note_entry(position, &shards.logs[position], header);
         shards.append(position, header.id(), place, record::span_bytes(header.len_bytes as usize) as u32);
         if header.is_numbered() {
             self.head.require_version(batch::NUMBERED_LOG);

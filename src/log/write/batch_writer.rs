@@ -294,12 +294,12 @@ impl BatchWriter {
         );
     }
 
-    /// Gives a write to the disk, after those that the disk rejected before, and after its facts are in the journal.
+    /// Gives a write to the disk, after those that the disk rejected before, unless the journal holds it back.
     fn start_write(&mut self, disk: &mut impl Disk, shards: &Shards, write: DiskWrite) {
-        if self.journal.holds_back(write.sequence.0) {
+        if self.journal.first_awaiting() <= write.sequence.0 {
             self.write_journal(disk, shards);
-            self.retry_queue.push_back(write);
-        } else if !self.retry_queue.is_empty() || self.is_clearing {
+        }
+        if self.journal.holds_back(write.sequence.0) || !self.retry_queue.is_empty() || self.is_clearing {
             self.retry_queue.push_back(write);
         } else if let Err(Full(write)) = disk.write(write) {
             self.retry_queue.push_back(write);
@@ -312,6 +312,18 @@ impl BatchWriter {
         if let Some(write) = self.journal.next_write(shards) {
             disk.write_journal(write);
         }
+    }
+
+    /// Writes the journal's new facts, and blocks until they are durable. For start-up.
+    pub(in crate::log) fn write_journal_blocking(
+        &mut self,
+        disk: &mut impl Disk,
+        shards: &Shards,
+    ) -> Result<(), DiskError> {
+        let Some(write) = self.journal.next_write(shards) else { return Ok(()) };
+        disk.write_journal_blocking(write)?;
+        self.journal.note_written();
+        Ok(())
     }
 
     /// Notes that the disk has finished the write of a batch, of an index, or of the journal.
@@ -330,8 +342,8 @@ impl BatchWriter {
     /// Reports the votes and entries that have become durable. Returns whether any batch has.
     #[inline]
     pub(in crate::log) fn report_durable(&mut self, logs: &[ShardLog], sink: &mut impl FnMut(LogEvent)) -> bool {
-        let Some(durable) = self.in_flight.pop_durable(logs, sink) else { return false };
-        debug_assert!(self.head.durable < durable && !self.journal.holds_back(durable), "the journal is written first");
+        let Some(durable) = self.in_flight.pop_durable(self.journal.first_awaiting(), logs, sink) else { return false };
+        debug_assert!(self.head.durable < durable, "batches become durable in order");
         self.head.durable = durable;
         self.window.on_durable(durable);
         true

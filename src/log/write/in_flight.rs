@@ -87,14 +87,19 @@ impl InFlightWrites {
         write.done = Some(proof);
     }
 
-    /// Removes the finished prefix. Reports its votes, and then each shard's last durable entry. Returns the last
-    /// sequence of the prefix, or `None` if nothing became durable.
+    /// Removes the finished prefix before the sequence `end`. Reports its votes, and then each shard's last durable
+    /// entry. Returns the last sequence of the prefix, or `None` if nothing became durable.
     #[inline]
-    pub(in crate::log) fn pop_durable(&mut self, logs: &[ShardLog], sink: &mut impl FnMut(LogEvent)) -> Option<u64> {
+    pub(in crate::log) fn pop_durable(
+        &mut self,
+        end: u64,
+        logs: &[ShardLog],
+        sink: &mut impl FnMut(LogEvent),
+    ) -> Option<u64> {
         self.writes.front()?.done.as_ref()?;
         let mut durable = None;
         while let Some(InFlightWrite { sequence, mut shards, done: Some(proof), .. }) =
-            self.writes.pop_front_if(|write| write.done.is_some())
+            self.writes.pop_front_if(|write| write.done.is_some() && write.sequence < end)
         {
             durable = Some(sequence);
             for batch_shard in shards.drain(..) {

@@ -76,7 +76,7 @@ impl BatchWriter {
 
     /// Returns whether the oldest write that is not durable waits for the journal.
     pub(crate) fn awaits_journal(&self) -> bool {
-        self.oldest_write().is_some_and(|sequence| self.journal.holds_back(sequence))
+        self.oldest_write().is_some_and(|sequence| self.journal.first_awaiting() <= sequence)
     }
 
     /// Returns the number of the journal's last finished write, and whether another write is in flight.

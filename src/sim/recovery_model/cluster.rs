@@ -59,6 +59,10 @@ impl ModelCluster {
             self.list_own_steps(node, setting, steps);
             for peer in self.nodes.iter().filter(|peer| peer.id != node.id) {
                 list_exchanges(node, peer, setting, steps);
+                let is_new = (node.disk.term, node.disk.candidate) != (peer.disk.term, peer.id);
+                if self.budget.crashes > 0 && node.has_journal(setting) && is_new && can_ask(peer, node, setting) {
+                    steps.push(CourseStep { action: CourseAction::Tear, numbers: [node.id, peer.id, 0] });
+                }
             }
         }
     }
@@ -70,15 +74,15 @@ impl ModelCluster {
         let can_append = has_room && matches!(node.role, ModelRole::Leader(_));
         let mark = node.mark.as_ref().filter(|_| budget.losses > 0);
         let has_new_vote = |mark: &ModelDisk| mark.term != node.disk.term || mark.candidate != node.disk.candidate;
-        let can_mark = budget.marks > 0 && budget.losses > 0 && node.unflushed == 0;
+        let can_mark = budget.marks > 0 && budget.losses > 0 && !node.is_writing();
         let possible = [
             (CourseAction::Campaign, budget.elections > 0 && has_room && !node.is_suspended),
             (CourseAction::Win, node.has_won(setting)),
             (CourseAction::Commit, node.next_commit(setting).is_some()),
             (CourseAction::Propose, can_append && budget.records > 0),
             (CourseAction::Change, can_append && node.may_change(setting)),
-            (CourseAction::Flush, node.unflushed > 0),
-            (CourseAction::Crash, budget.crashes > 0 && (node.unflushed > 0 || node.is_in_doubt || !log.is_whole())),
+            (CourseAction::Flush, node.is_writing()),
+            (CourseAction::Crash, budget.crashes > 0 && (node.is_writing() || node.is_in_doubt || !log.is_whole())),
             (CourseAction::Mark, can_mark && node.mark != Some(node.disk)),
             (CourseAction::Lose, mark.is_some()),
             (CourseAction::Forget, mark.is_some_and(|mark| has_new_vote(mark) && mark.log != *log)),
@@ -101,6 +105,7 @@ impl ModelCluster {
             Some(peer) => self.exchange(step, peer, setting)?,
             None => self.take_alone(step, setting)?,
         }
+        self.check_assumptions(step, setting)?;
         for at in 0..self.nodes.len() {
             if std::mem::take(&mut self.nodes[at].has_consent) {
                 self.promises.accept_loss(&self.nodes);
@@ -116,9 +121,7 @@ impl ModelCluster {
             CourseAction::Campaign if !node.would_campaign(setting) => return Err(CourseEnd::Refused),
             CourseAction::Campaign => {
                 self.budget.elections -= 1;
-                node.follow(node.disk.term + 1);
-                node.disk.candidate = id;
-                node.role = ModelRole::Candidate(std::array::from_fn(|at| at + 1 == usize::from(id)));
+                node.campaign(setting);
             }
             CourseAction::Win => {
                 self.promises.on_win(node)?;
@@ -134,7 +137,7 @@ impl ModelCluster {
                 node.append(0, setting);
             }
             CourseAction::Change => node.append(node.disk.log.members_position() as u8 + 1, setting),
-            CourseAction::Flush => node.unflushed = 0,
+            CourseAction::Flush => node.flush(),
             CourseAction::Crash => {
                 self.budget.crashes -= 1;
                 node.restart(setting);
@@ -154,7 +157,7 @@ impl ModelCluster {
             }
             _ => unreachable!("the step has a peer"),
         }
-        self.check_assumptions(step, setting)
+        Ok(())
     }
 
     /// Notes the starts and the losses of a step, and checks that the assumptions allow them.
@@ -191,6 +194,10 @@ impl ModelCluster {
                 send(node, peer, step.numbers[2], setting)?;
                 self.promises.check_log(&peer.disk.log)?;
             }
+            CourseAction::Tear => {
+                self.budget.crashes -= 1;
+                node.tear_vote(peer, setting);
+            }
             CourseAction::Answer => node.on_answer(peer.id, peer.sketch_source(setting), setting),
             CourseAction::Learn => node.follow(peer.disk.term),
             _ => {
@@ -212,13 +219,8 @@ fn list_exchanges(node: &RecoveringNode, peer: &RecoveringNode, setting: &ModelS
     let at = usize::from(peer.id) - 1;
     match node.role {
         _ if peer.is_suspended || peer.disk.term > node.disk.term => {}
-        ModelRole::Follower => {}
-        ModelRole::Candidate(granted) => {
-            let is_free = peer.disk.term < node.disk.term || [0, node.id].contains(&peer.disk.candidate);
-            if is_free && !granted[at] && node.members(setting).electors().contains(peer.node_id()) {
-                add(CourseAction::Ask, 0);
-            }
-        }
+        _ if can_ask(node, peer, setting) => add(CourseAction::Ask, 0),
+        ModelRole::Follower | ModelRole::Candidate(_) => {}
         ModelRole::Leader(matched) => {
             let agreed = log.last_match(&peer.disk.log);
             if agreed > matched[at] || setting.shares_commits && agreed.min(node.disk.commit) > peer.disk.commit {
@@ -238,6 +240,17 @@ fn list_exchanges(node: &RecoveringNode, peer: &RecoveringNode, setting: &ModelS
     if log.indexes().any(|index| can_supply(peer, node, index)) {
         add(CourseAction::Fetch, 0);
     }
+}
+
+/// Returns whether the node is a candidate that can still get this peer's vote.
+fn can_ask(node: &RecoveringNode, peer: &RecoveringNode, setting: &ModelSetting) -> bool {
+    let ModelRole::Candidate(granted) = node.role else { return false };
+    let is_free = peer.disk.term < node.disk.term
+        || peer.disk.term == node.disk.term && [0, node.id].contains(&peer.disk.candidate);
+    is_free
+        && !peer.is_suspended
+        && !granted[usize::from(peer.id) - 1]
+        && node.members(setting).electors().contains(peer.node_id())
 }
 
 /// Returns whether the peer has a copy of an entry that the node cannot read. Requests name a term and an index.

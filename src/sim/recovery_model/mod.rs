@@ -26,7 +26,7 @@ mod tests;
 use self::setting::ModelSetting;
 
 /// The settings of which the usual check visits every state.
-const SMALL_SETTINGS: [&str; 12] = [
+const SMALL_SETTINGS: [&str; 14] = [
     "123 elections=1 records=1 marks=1 losses=1",
     "123 elections=2 marks=1 losses=1",
     "123 elections=1 marks=2 losses=2",
@@ -39,6 +39,8 @@ const SMALL_SETTINGS: [&str; 12] = [
     "123 elections=1 marks=2 losses=2 journals=123",
     "123 elections=1 records=1 holes=2 gaps journals=123",
     "12 elections=1 records=1 marks=2 losses=2 lost-ends journals=1",
+    "123 elections=2 crashes=1 marks=1 losses=1 early-requests",
+    "123 elections=2 crashes=1 marks=1 losses=1 early-requests journals=123",
 ];
 
 /// The plans of the random courses. Each plan runs with and without a learner.
@@ -177,7 +179,14 @@ fn variants(plan: &str) -> Result<Vec<ModelSetting>, ModelError> {
     let mut settings = Vec::new();
     for done in (0..u8::MAX).take_while(|done| plain.can_begin_after(*done)) {
         for copies in ["", " gaps", " lost-ends"] {
-            for timing in ["", " late-flush", " commits", " late-flush commits"] {
+            for timing in [
+                "",
+                " late-flush",
+                " commits",
+                " late-flush commits",
+                " early-requests",
+                " late-flush commits early-requests",
+            ] {
                 for budget in BUDGETS {
                     for journals in JOURNALS {
                         let text = format!("{plan} done={done} {budget}{timing}{copies}{journals}");

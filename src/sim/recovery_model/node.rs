@@ -46,6 +46,10 @@ pub(super) struct RecoveringNode {
     pub(super) role: ModelRole,
     /// The number of a leader's last entries whose write has not ended.
     pub(super) unflushed: u8,
+    /// The term and the vote before a candidate's own vote, while the write of that vote has not ended.
+    pub(super) durable_vote: Option<(u32, u8)>,
+    /// The term and the vote in a journal that lacks the log's vote.
+    pub(super) journal_vote: Option<(u32, u8)>,
     pub(super) starts: DoubtfulStarts,
     pub(super) is_in_doubt: bool,
     pub(super) is_unlinked: bool,
@@ -136,6 +140,42 @@ impl RecoveringNode {
         self.disk.candidate == candidate.id
     }
 
+    /// Votes for itself in the next term.
+    pub(super) fn campaign(&mut self, setting: &ModelSetting) {
+        let is_early = setting.requests_early && self.unflushed == 0;
+        let before = (self.disk.term, self.disk.candidate);
+        self.follow(self.disk.term + 1);
+        self.disk.candidate = self.id;
+        self.durable_vote = is_early.then_some(before);
+        self.role = ModelRole::Candidate(std::array::from_fn(|at| at + 1 == usize::from(self.id)));
+    }
+
+    /// Handles a candidate's request, and starts again before the journal has the vote.
+    pub(super) fn tear_vote(&mut self, candidate: &RecoveringNode, setting: &ModelSetting) {
+        let journaled = self.journal_vote.unwrap_or((self.disk.term, self.disk.candidate));
+        self.vote_on(candidate, setting);
+        self.journal_vote = (!setting.has(RecoveryRule::CompleteJournal)).then_some(journaled);
+        self.restart(setting);
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.unflushed > 0 || self.durable_vote.is_some()
+    }
+
+    pub(super) fn flush(&mut self) {
+        self.unflushed = 0;
+        self.durable_vote = None;
+    }
+
+    /// Loses the writes that have not ended.
+    fn crash(&mut self) {
+        self.disk.log.truncate_after(self.durable());
+        if let Some(vote) = self.durable_vote {
+            (self.disk.term, self.disk.candidate) = vote;
+        }
+        self.flush();
+    }
+
     /// Enters the highest term in which the node may have voted.
     pub(super) fn forgo_term(&mut self, term: Term, setting: &ModelSetting) {
         let mut effects = Effects::default();
@@ -150,6 +190,7 @@ impl RecoveringNode {
         let Some(vote) = effects.vote else { return };
         self.follow(u32::try_from(vote.term.0).expect("a course has few starts"));
         self.disk.candidate = vote.candidate.map_or(0, |candidate| candidate.0 as u8);
+        self.journal_vote = None;
     }
 
     /// Becomes a follower, in this term unless it is behind.
@@ -157,9 +198,10 @@ impl RecoveringNode {
         if term > self.disk.term {
             self.disk.term = term;
             self.disk.candidate = 0;
+            self.journal_vote = None;
         }
         self.role = ModelRole::Follower;
-        self.unflushed = 0;
+        self.flush();
     }
 
     pub(super) fn has_won(&self, setting: &ModelSetting) -> bool {
@@ -168,7 +210,8 @@ impl RecoveringNode {
         for voter in setting.nodes.iter().filter(|voter| granted[voter.0 as usize - 1]) {
             votes.record(voter, true);
         }
-        votes.result(self.members(setting)) == VoteResult::Won
+        let may_count = self.durable_vote.is_none() || !setting.has(RecoveryRule::OwnVoteFirst);
+        may_count && votes.result(self.members(setting)) == VoteResult::Won
     }
 
     /// As leader, returns the new commit index if the acknowledgements raise it.
@@ -197,12 +240,10 @@ impl RecoveringNode {
     /// Loses the votes since the mark unless a journal has them, and the entries unless `keeps_entries`.
     pub(super) fn lose(&mut self, keeps_entries: bool, setting: &ModelSetting) {
         let mut mark = self.mark.expect("a loss follows a mark");
+        self.crash();
         if self.has_journal(setting) {
-            mark.term = self.disk.term;
-            mark.candidate = self.disk.candidate;
+            (mark.term, mark.candidate) = self.journal_vote.take().unwrap_or((self.disk.term, self.disk.candidate));
         }
-        self.disk.log.truncate_after(self.durable());
-        self.unflushed = 0;
         self.disk = ModelDisk { log: if keeps_entries { self.disk.log } else { mark.log }, ..mark };
         // No vote names the last entry of a log in doubt.
         let log = &mut self.disk.log;
@@ -225,7 +266,7 @@ impl RecoveringNode {
 
     /// Ends the process, and starts another one on its disk.
     pub(super) fn restart(&mut self, setting: &ModelSetting) {
-        self.disk.log.truncate_after(self.durable());
+        self.crash();
         for index in self.disk.log.indexes() {
             if !self.disk.log.at(index).is_readable() {
                 self.disk.log.destroy(index);

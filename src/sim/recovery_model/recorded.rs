@@ -14,7 +14,7 @@ pub(super) struct RecordedCourse {
 }
 
 /// A course for each rule.
-pub(super) const WITHOUT_RULES: [RecordedCourse; 12] = [
+pub(super) const WITHOUT_RULES: [RecordedCourse; 14] = [
     RecordedCourse {
         word: "without=floor-in-voting",
         setting: "123 elections=1 records=1 marks=1 losses=1",
@@ -83,6 +83,16 @@ pub(super) const WITHOUT_RULES: [RecordedCourse; 12] = [
         setting: "123 elections=2 marks=1 losses=1 journals=123",
         steps: "mark(2) campaign(3) ask(3,2) win(3) send(3,2,2) commit(3) lose(2) answer(2,1) campaign(2) ask(2,1) \
                 win(2)",
+    },
+    RecordedCourse {
+        word: "without=own-vote-first",
+        setting: "123 elections=2 crashes=1 late-flush early-requests journals=123",
+        steps: "campaign(2) ask(2,3) win(2) crash(2) campaign(1) ask(1,2) win(1)",
+    },
+    RecordedCourse {
+        word: "without=complete-journal",
+        setting: "123 elections=2 crashes=1 marks=1 losses=1 journals=123",
+        steps: "mark(3) campaign(2) tear(3,2) ask(2,3) win(2) lose(3) answer(3,1) campaign(1) ask(1,3) win(1)",
     },
 ];
 

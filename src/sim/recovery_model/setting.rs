@@ -24,10 +24,12 @@ pub(super) enum RecoveryRule {
     PeersBeforeFloor,
     Learners,
     Consent,
+    OwnVoteFirst,
+    CompleteJournal,
 }
 
 /// The rules, with their names in a setting and in `docs/recovery.md`.
-pub(super) const RULES: [(RecoveryRule, &str); 12] = [
+pub(super) const RULES: [(RecoveryRule, &str); 14] = [
     (RecoveryRule::FloorInVoting, "floor-in-voting"),
     (RecoveryRule::FloorInCampaigns, "floor-in-campaigns"),
     (RecoveryRule::FloorFromTerm, "floor-from-term"),
@@ -40,6 +42,8 @@ pub(super) const RULES: [(RecoveryRule, &str); 12] = [
     (RecoveryRule::PeersBeforeFloor, "peers-before-floor"),
     (RecoveryRule::Learners, "learners"),
     (RecoveryRule::Consent, "consent"),
+    (RecoveryRule::OwnVoteFirst, "own-vote-first"),
+    (RecoveryRule::CompleteJournal, "complete-journal"),
 ];
 
 /// The number of steps of each limited kind that a course may still take.
@@ -69,6 +73,8 @@ pub(super) struct ModelSetting {
     pub(super) budget: StepBudget,
     /// Whether a leader sends entries before its own write ends.
     pub(super) flushes_late: bool,
+    /// Whether a candidate requests votes before the write of its own vote ends.
+    pub(super) requests_early: bool,
     /// Whether followers learn the commit index, and nodes keep it at a start.
     pub(super) shares_commits: bool,
     /// Whether a committed entry may lose its last copy, as long as a later committed entry has a copy.
@@ -115,6 +121,7 @@ impl ModelSetting {
         let Some((key, value)) = word.split_once('=') else {
             match word {
                 "late-flush" => self.flushes_late = true,
+                "early-requests" => self.requests_early = true,
                 "commits" => self.shares_commits = true,
                 "gaps" => self.allows_gaps = true,
                 "lost-ends" => self.loses_ends = true,

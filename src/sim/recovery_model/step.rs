@@ -23,7 +23,7 @@ pub(super) enum CourseAction {
     Propose,
     /// The leader appends the next members of the plan.
     Change,
-    /// The leader's own write ends.
+    /// The own write of the leader or the candidate ends.
     Flush,
     /// The node starts again.
     Crash,
@@ -39,10 +39,12 @@ pub(super) enum CourseAction {
     Hole,
     /// The node gets the copies that node `b` has of its unreadable entries.
     Fetch,
+    /// The node starts again after its vote for node `b` has reached its log, but not its journal.
+    Tear,
 }
 
 /// Each action with its name, the count of its numbers, and its usual weight in a walk.
-pub(super) const ACTIONS: [(CourseAction, &str, usize, u64); 16] = [
+pub(super) const ACTIONS: [(CourseAction, &str, usize, u64); 17] = [
     (CourseAction::Campaign, "campaign", 1, 1),
     (CourseAction::Ask, "ask", 2, 16),
     (CourseAction::Learn, "learn", 2, 2),
@@ -59,11 +61,15 @@ pub(super) const ACTIONS: [(CourseAction, &str, usize, u64); 16] = [
     (CourseAction::Answer, "answer", 2, 24),
     (CourseAction::Hole, "hole", 3, 1),
     (CourseAction::Fetch, "fetch", 2, 2),
+    (CourseAction::Tear, "tear", 2, 2),
 ];
 
 impl CourseAction {
     pub(super) fn is_start(self) -> bool {
-        matches!(self, CourseAction::Crash | CourseAction::Lose | CourseAction::Forget | CourseAction::Hole)
+        matches!(
+            self,
+            CourseAction::Crash | CourseAction::Lose | CourseAction::Forget | CourseAction::Hole | CourseAction::Tear
+        )
     }
 }
 
