@@ -8,8 +8,9 @@
 //! leader's appends with its own term, which makes the leader step down ([`super::follower`]). A node that asks for a
 //! pre-vote in too low a term learns the higher one from the answer.
 //!
-//! *Durable first.* A candidate requests votes once its own vote is durable, and a voter reports its vote once that is
-//! durable. No message names a term above the durable one, except the term that a pre-vote proposes.
+//! *Durable first.* A voter reports its vote once that is durable, and a candidate counts the votes once its own vote is
+//! durable. No message names a term above the durable one, except a pre-vote and a request for votes, which promise
+//! nothing. A request needs only durable entries: a candidate that crashes may use the same grants again.
 //!
 //! *Waits.* On a busy machine, the wait for a leader or for votes grows. The wait after a pre-vote does not: another
 //! pre-vote disturbs nobody, and this node may be the only one that a majority can elect. Slow disks
@@ -31,7 +32,7 @@ pub(super) struct Campaign {
     pub(super) votes: Votes,
     /// The leader that requested this election, if one did.
     pub(super) requested_by: Option<NodeId>,
-    /// When to ask the silent voters again: messages get lost.
+    /// When to ask the silent voters again: messages get lost. [`Time::NEVER`] before the first request.
     pub(super) retry_at: Time,
 }
 
@@ -41,7 +42,7 @@ impl Raft {
             matches!(self.state, RoleState::Candidate(_)) && *self.vote_durable.get() != self.vote;
         let cannot_lead = self.fitness == Fitness::Stalled || now < self.abstains_until;
         if is_own_vote_pending || self.is_vote_slow(now) || cannot_lead || !self.may_campaign() {
-            // A higher term would only wait for the same disk, if no vote was requested yet.
+            // A higher term would only wait for the same disk.
             self.reset_election_timer(now);
         } else {
             self.start_prevote(now, effects);
@@ -101,7 +102,7 @@ impl Raft {
         effects.messages.extend(silent.map(|voter| (voter, message)));
     }
 
-    /// Votes for this node in a new term. The vote requests follow once that vote is durable.
+    /// Votes for this node in a new term.
     pub(super) fn start_election(&mut self, now: Time, requested_by: Option<NodeId>, effects: &mut Effects) {
         if self.vote.term.0 >= TERM_MAX {
             return;
@@ -112,6 +113,15 @@ impl Raft {
         let votes = Votes::default();
         self.state = RoleState::Candidate(Campaign { votes, requested_by, retry_at: Time::NEVER });
         self.reset_election_timer(now);
+        self.request_first_votes(now, effects);
+    }
+
+    /// As candidate, sends the first requests once all entries are durable. A durable vote implies that.
+    pub(super) fn request_first_votes(&mut self, now: Time, effects: &mut Effects) {
+        let is_durable = self.log.durable() == self.log.last().index || *self.vote_durable.get() == self.vote;
+        if is_durable && matches!(&self.state, RoleState::Candidate(campaign) if campaign.retry_at == Time::NEVER) {
+            self.request_votes(now, effects);
+        }
     }
 
     pub(super) fn on_vote_durable(&mut self, now: Time, vote: Durable<Vote>, effects: &mut Effects) {
@@ -123,13 +133,9 @@ impl Raft {
         if *self.vote_durable.get() == self.vote {
             self.end_vote_write(now);
             match &mut self.state {
-                RoleState::Candidate(campaign) => {
-                    campaign.votes.record(self.id, true);
-                    if campaign.votes.result(&self.members) == VoteResult::Won {
-                        self.become_leader(now, effects);
-                    } else {
-                        self.request_votes(now, effects);
-                    }
+                RoleState::Candidate(_) => {
+                    self.on_vote_reply(now, self.id, true, effects);
+                    self.request_first_votes(now, effects);
                 }
                 _ if self.is_grant_pending => self.send_vote(effects),
                 _ => {}
@@ -238,11 +244,10 @@ impl Raft {
             }
             return;
         };
-        // Vote requests leave only once this node's own vote is durable. An earlier reply belongs to no request.
+        campaign.votes.record(from, granted);
         if *self.vote_durable.get() != self.vote {
             return;
         }
-        campaign.votes.record(from, granted);
         let silent = campaign.votes.silent(&self.members);
         match campaign.votes.result(&self.members) {
             VoteResult::Won => self.become_leader(now, effects),

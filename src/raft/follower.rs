@@ -22,6 +22,8 @@ pub(super) struct Follower {
     /// After a disk has lost commits, a leader may have other entries in the place of committed ones.
     compared: Index,
     acked: Index,
+    /// When new entries were last acknowledged.
+    acked_at: Time,
     round: u64,
     /// The answer that waits until the term is durable.
     pending_reply: Option<AppendReply>,
@@ -45,7 +47,14 @@ pub(super) struct AppendRequest {
 
 impl Follower {
     pub(super) fn new(commit: Index) -> Follower {
-        Follower { verified: commit, compared: Index::ZERO, acked: Index::ZERO, round: 0, pending_reply: None }
+        Follower {
+            verified: commit,
+            compared: Index::ZERO,
+            acked: Index::ZERO,
+            acked_at: Time(0),
+            round: 0,
+            pending_reply: None,
+        }
     }
 }
 
@@ -95,11 +104,23 @@ impl Raft {
         let Some(appended) = self.accept_entries(request, effects) else {
             return self.refuse_append(request, effects);
         };
+        let is_notice = self.is_idle_notice(now, request);
         self.adopt_commit(request.commit);
         // New entries are acknowledged once durable. Heartbeats, known entries and new read rounds get an answer now.
-        if appended == 0 || round_is_new {
+        if appended == 0 && !is_notice || round_is_new {
             self.send_reply(AppendReply::Accept, effects);
         }
+    }
+
+    /// Returns whether an append only says that everything has committed which this node has just acknowledged. No
+    /// commit waits for another answer. The next heartbeat moves nothing, and is answered.
+    fn is_idle_notice(&self, now: Time, request: AppendRequest) -> bool {
+        let RoleState::Follower(follower) = &self.state else { return false };
+        request.count == 0
+            && request.previous.index == follower.acked
+            && request.commit == follower.acked
+            && request.commit > self.commit
+            && now.since(follower.acked_at) < self.timeouts.heartbeat / 2
     }
 
     /// Returns whether the log holds this entry of the leader, or has held and dropped it. Only committed entries are
@@ -231,8 +252,12 @@ impl Raft {
         }
         match &self.state {
             RoleState::Leader(_) => self.advance_commit(now),
+            RoleState::Candidate(_) => self.request_first_votes(now, effects),
             RoleState::Follower(follower) if self.ack_index(follower) > follower.acked => {
                 self.send_reply(AppendReply::Accept, effects);
+                if let RoleState::Follower(follower) = &mut self.state {
+                    follower.acked_at = now;
+                }
             }
             _ => {}
         }

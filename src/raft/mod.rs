@@ -423,14 +423,16 @@ impl Raft {
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
         match self.state {
-            RoleState::Leader(_) => self.on_leader_tick(now, effects),
+            RoleState::Leader(_) => return self.on_leader_tick(now, effects),
             _ if now >= self.election_at => self.suspect_leader(now, false, effects),
-            RoleState::PreCandidate(Campaign { retry_at, .. }) | RoleState::Candidate(Campaign { retry_at, .. })
-                if now >= retry_at =>
-            {
-                self.retry_campaign(now, effects);
-            }
             _ => {}
+        }
+        // A candidate outlasts its timeout while it writes its own vote.
+        if let RoleState::PreCandidate(Campaign { retry_at, .. }) | RoleState::Candidate(Campaign { retry_at, .. }) =
+            self.state
+            && now >= retry_at
+        {
+            self.retry_campaign(now, effects);
         }
     }
 

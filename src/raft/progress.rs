@@ -74,6 +74,8 @@ pub(super) struct Progress {
     goal: (Index, Time, bool),
     /// Since when the commit index is ahead of the last one sent; `None` if it is not.
     pub(super) commit_unsent_since: Option<Time>,
+    /// Until this time, the follower gets each commit index at once, because it confirms reads.
+    pub(super) reads_until: Time,
 }
 
 impl Progress {
@@ -97,6 +99,7 @@ impl Progress {
             leaves_at: Time::NEVER,
             goal: (Index(u64::MAX), now, false),
             commit_unsent_since: None,
+            reads_until: Time(0),
         }
     }
 

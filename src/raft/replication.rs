@@ -5,7 +5,8 @@
 //!
 //! *Commit notices.* Followers learn the commit index from the next append. If none follows within
 //! [`super::RaftOptions::commit_notice`], an empty append carries it. A busy shard needs no extra frame for that: see
-//! [`super::flow`].
+//! [`super::flow`]. While no commit waits for the followers' knowledge, the notices are *lazy*, except for a follower
+//! that confirms reads.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -23,6 +24,12 @@ use crate::types::{EntryId, Index, NodeId, Term, Time};
 /// The usual [`super::RaftOptions::commit_notice`], for clusters where nobody waits for commits at followers.
 pub const COMMIT_NOTICE: Duration = Duration::from_millis(5);
 
+/// The least delay of a lazy commit notice.
+pub(crate) const LAZY_NOTICE: Duration = Duration::from_millis(2);
+
+/// The time after a follower's read in which its commit notices are not delayed.
+const READER_TIME: Duration = Duration::from_millis(100);
+
 /// State that only a leader has.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
@@ -39,6 +46,7 @@ pub(super) struct Leader {
     pub(super) requested_by: Option<NodeId>,
     pub(super) reads: PendingReads,
     flow: RecordFlow,
+    has_lazy_notices: bool,
 }
 
 /// Fields that are equal in all appends of one step.
@@ -75,24 +83,45 @@ impl Leader {
         self.followers.iter().find(|follower| follower.id == node)
     }
 
+    fn notice_delay(&self, commit_notice: Duration) -> Duration {
+        if self.has_lazy_notices { commit_notice.max(LAZY_NOTICE) } else { commit_notice }
+    }
+
     pub(super) fn next_wake(&self, commit_notice: Duration) -> Time {
         if self.followers.is_empty() {
             return Time::NEVER;
         }
         let transfer_deadline = self.transfer.map_or(Time::NEVER, |transfer| transfer.deadline);
-        let notices = self.followers.iter().filter_map(|follower| commit_notice_at(follower, commit_notice));
+        let delay = self.notice_delay(commit_notice);
+        let notices = self.followers.iter().filter_map(|follower| commit_notice_at(follower, delay));
         let notice_at = notices.fold(Time::NEVER, Time::min).max(self.flow.holds_until());
         self.heartbeat_at.min(self.quorum_check_at).min(transfer_deadline).min(notice_at)
     }
 }
 
 /// Returns when an empty append must carry the commit index to a follower. During a probe, heartbeats carry it.
-fn commit_notice_at(follower: &Progress, commit_notice: Duration) -> Option<Time> {
+fn commit_notice_at(follower: &Progress, delay: Duration) -> Option<Time> {
     let since = follower.commit_unsent_since.filter(|_| follower.state == ProgressState::Replicate)?;
-    Some(since.plus(commit_notice))
+    Some(if since < follower.reads_until { since } else { since.plus(delay) })
 }
 
 impl Raft {
+    /// As leader, lets the commit notices be lazy, or not.
+    #[inline]
+    pub(crate) fn set_lazy_notices(&mut self, are_lazy: bool) {
+        if let RoleState::Leader(leader) = &mut self.state {
+            leader.has_lazy_notices = are_lazy;
+        }
+    }
+
+    /// As leader, notes that a follower confirms a read, for which it needs the commit index.
+    pub(crate) fn note_reader(&mut self, now: Time, node: NodeId) {
+        let RoleState::Leader(leader) = &mut self.state else { return };
+        if let Some(follower) = leader.followers.iter_mut().find(|follower| follower.id == node) {
+            follower.reads_until = now.plus(READER_TIME);
+        }
+    }
+
     pub(super) fn become_leader(&mut self, now: Time, effects: &mut Effects) {
         self.lost_commit = None;
         assert_eq!(self.vote_durable.get().term, self.vote.term, "a leader's term is durable");
@@ -116,6 +145,7 @@ impl Raft {
             requested_by,
             reads: PendingReads::default(),
             flow: RecordFlow::default(),
+            has_lazy_notices: false,
         }));
         self.log.append(self.vote.term, 1);
         effects.noop = Some(self.log.last());
@@ -142,8 +172,9 @@ impl Raft {
             leader.followers.retain(|follower| now < follower.leaves_at);
         }
         let holds_notices = now < leader.flow.holds_until();
+        let delay = leader.notice_delay(self.timeouts.commit_notice);
         for follower in &mut leader.followers {
-            let is_notice_due = commit_notice_at(follower, self.timeouts.commit_notice).is_some_and(|at| now >= at);
+            let is_notice_due = commit_notice_at(follower, delay).is_some_and(|at| now >= at);
             if is_heartbeat_due || is_notice_due && !holds_notices {
                 header.send_empty(follower, &self.log, effects);
             }

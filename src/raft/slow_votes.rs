@@ -3,7 +3,8 @@
 //! A vote is *slow* if its write takes a heartbeat interval or more. Faster votes fit an election timeout, and none of
 //! the first three rules applies to them.
 //! - While its vote is slow, a node neither starts nor grants a pre-vote. A higher term would wait for the same disk.
-//! - Once a slow vote is durable, the election timer starts again. The voters of a candidate only begin to write then.
+//! - Once a slow vote is durable, the election timer starts again. The voters of a candidate may only begin to write
+//!   then.
 //! - The node is then *patient* for twice the duration of its write. It still starts pre-votes, but no election while a
 //!   voter rejects them in an earlier term, because that voter is still writing. An absent voter costs only a heartbeat
 //!   interval, so a disk that has hung once does not delay the next election for as long again.

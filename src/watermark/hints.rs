@@ -16,6 +16,7 @@ pub(crate) struct EngineHints {
     eligible: AtomicU64,
     impaired: AtomicU64,
     is_absent: AtomicBool,
+    is_leading: AtomicBool,
     wants_copy: AtomicBool,
     saves: AtomicBool,
     has_peer_checkpoint: AtomicBool,
@@ -99,6 +100,8 @@ pub(crate) struct PublishedHints {
     pub(crate) impaired: NodeSet,
     /// The cluster has a takeover, and this node has no engine.
     pub(crate) is_absent: bool,
+    /// This node's engine leads.
+    pub(crate) is_leading: bool,
     /// No engine saves checkpoints on this node.
     pub(crate) wants_copy: bool,
     /// This node's engine can save checkpoints.
@@ -118,6 +121,7 @@ impl EngineHints {
         self.eligible.store(hints.eligible.0, Ordering::Relaxed);
         self.impaired.store(hints.impaired.0, Ordering::Relaxed);
         self.is_absent.store(hints.is_absent, Ordering::Relaxed);
+        self.is_leading.store(hints.is_leading, Ordering::Relaxed);
         self.wants_copy.store(hints.wants_copy, Ordering::Relaxed);
         self.saves.store(hints.saves, Ordering::Relaxed);
         self.has_diverged.store(hints.has_diverged, Ordering::Relaxed);
@@ -172,6 +176,11 @@ impl EngineHints {
 
     pub(crate) fn is_absent(&self) -> bool {
         self.is_absent.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn is_leading(&self) -> bool {
+        self.is_leading.load(Ordering::Relaxed)
     }
 
     pub(crate) fn wants_copy(&self) -> bool {

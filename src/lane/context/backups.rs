@@ -77,8 +77,8 @@ impl BackupRoster {
         }
     }
 
-    /// Remembers diverged engines for each backup, which may be stopped until they are mended. Returns whether the stored
-    /// list must change.
+    /// Remembers diverged engines for each backup, which may be stopped until they are mended. Returns whether the
+    /// stored list must change.
     fn note_diverged(&mut self, diverged: NodeSet) -> bool {
         self.diverged = diverged;
         let mut has_changed = false;

@@ -15,13 +15,24 @@ use crate::wire::client::{BusyReason, Outcome, StreamRequest};
 /// The answer to a request whose record has no room in this turn.
 const NO_ROOM: Outcome = Outcome::Busy(BusyReason::Earlier);
 
+/// A claim that has reached a new leader before its first commit. It waits, and then shares a batch with the end and
+/// the close of the former epoch.
+#[derive(Clone, Copy)]
+pub(super) struct EarlyClaim {
+    client: ClientRef,
+    request: u64,
+    command: StreamRequest,
+}
+
 impl Shard {
     /// Appends the control records that the leader owes the stream in this turn.
     pub(crate) fn append_due_controls<P: Platform>(&mut self, cx: &mut Context<P>, streams: &LaneStreams) {
         let is_taken = self.keeper.is_taken();
-        let [own, close] = self.stream.due_controls(streams, is_taken, cx.now, cx.options.epoch_grace);
-        if let Some(control) = own {
-            self.append_control(cx, control, None);
+        let [own, mut close] = self.stream.due_controls(streams, is_taken, cx.now, cx.options.epoch_grace);
+        if let Some(control) = own
+            && self.append_control(cx, control, None).is_some_and(|id| id.index == self.stream.scanned().next())
+        {
+            close = close.or_else(|| self.stream.close_after(control, streams));
         }
         if let Some(control) = close {
             self.append_control(cx, control, None);
@@ -72,6 +83,12 @@ impl Shard {
         request: u64,
         command: StreamRequest,
     ) {
+        if matches!(command, StreamRequest::Advance(_)) && cx.has_bundles() && self.stream.awaits_first_commit() {
+            if let Some(earlier) = self.early_claim.replace(EarlyClaim { client, request, command }) {
+                cx.clients.answer(earlier.client, earlier.request, NO_ROOM);
+            }
+            return;
+        }
         let control = match self.control_for(cx, command) {
             Ok(control) => control,
             Err(outcome) => return cx.clients.answer(client, request, outcome),
@@ -91,6 +108,14 @@ impl Shard {
                 );
             }
             None => cx.clients.answer(client, request, NO_ROOM),
+        }
+    }
+
+    /// Appends or rejects the early claim, once the leader has made its first commit or has lost its role.
+    #[inline]
+    pub(crate) fn serve_early_claim<P: Platform>(&mut self, cx: &mut Context<P>) {
+        if let Some(claim) = self.early_claim.take_if(|_| !self.stream.awaits_first_commit()) {
+            self.on_stream_request(cx, claim.client, claim.request, claim.command);
         }
     }
 

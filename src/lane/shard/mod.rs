@@ -81,6 +81,7 @@ pub(super) struct Shard {
     pub(super) watchers: Watchers,
     pub(super) subscribers: Subscribers,
     pub(super) stream: ShardStream,
+    early_claim: Option<controls::EarlyClaim>,
     pub(super) writer: ShardWriter,
     pub(super) keeper: ShardKeeper,
     pub(super) duties: LeaderDuties,
@@ -127,6 +128,7 @@ impl Shard {
             watchers: Watchers::default(),
             subscribers: Subscribers::default(),
             stream: ShardStream::new(shard),
+            early_claim: None,
             writer: ShardWriter::new(shard),
             keeper: ShardKeeper::default(),
             duties: LeaderDuties::default(),
@@ -268,6 +270,8 @@ impl Shard {
             return;
         }
         self.wake(cx);
+        // The watermark of a leading engine needs no other node's commits.
+        self.raft.set_lazy_notices(cx.streams.as_ref().is_some_and(|streams| streams.table.hints.is_leading()));
         for follower in self.send_entries(cx, None).held.iter() {
             if let Some(pass) = cx.pass_or_queue(self.id, self.position, &self.raft, follower) {
                 self.send_entries(cx, Some(pass));

@@ -50,9 +50,17 @@ impl Shard {
     }
 
     /// Requests a read index for a peer that was in `term` when it asked.
-    pub(super) fn confirm_for_peer<P: Platform>(&mut self, cx: &mut Context<P>, peer: NodeId, token: u64, term: Term) {
+    pub(in crate::lane) fn confirm_for_peer<P: Platform>(
+        &mut self,
+        cx: &mut Context<P>,
+        peer: NodeId,
+        token: u64,
+        term: Term,
+    ) {
         // A node on another data directory keeps none of the promises of the former directory.
         let is_known = self.raft.members().stores.of(peer) == cx.connected_peers.last_tag(peer);
+        self.raft.note_reader(cx.now, peer);
+        cx.timers.set(self.position, self.raft.next_wake());
         match self.raft.read_index_for(peer, term).filter(|_| is_known) {
             Some(index) => cx.engines.answer_peer(peer, token, Some(index)),
             None => self.request_index(cx, IndexAsker::Peer { peer, token }),

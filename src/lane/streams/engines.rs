@@ -249,6 +249,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
         eligible,
         impaired,
         is_absent,
+        is_leading: note.state == EngineState::Leading,
         // A node with a mark waits for its engine's return, because a copy costs a peer a whole checkpoint.
         wants_copy: note.has_diverged || (is_absent || note.wants_copy) && !counts_mark,
         saves: note.saves,

@@ -63,6 +63,9 @@ pub(crate) fn update<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
     visited.clear();
     streams.visited = visited;
     cx.streams = Some(streams);
+    if let Some(first) = shards.first_mut() {
+        first.serve_early_claim(cx);
+    }
 }
 
 /// Tells the log how far the last [`update`] has scanned. No reply waits for that.

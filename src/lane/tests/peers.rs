@@ -41,6 +41,7 @@ impl Bench {
         frames
             .into_iter()
             .filter(|(_, frame)| wire::level::LevelNote::decode(frame).is_err())
+            .filter(|(_, frame)| wire::founding::FoundingNote::decode(frame).is_err())
             .flat_map(messages)
             .collect()
     }
@@ -271,6 +272,27 @@ fn followers_with_streams_learn_of_a_commit_at_once() {
     bench.advance_clock(COMMIT_NOTICE);
     bench.lane.turn().unwrap();
     assert_eq!(notices(&mut bench), [(TWO, last), (THREE, last)]);
+}
+
+#[test]
+fn leading_engine_delays_the_notices_except_for_a_follower_that_reads() {
+    let mut bench = Bench::with_notice(3, 1, 16, Duration::ZERO).elected();
+    let table = alloc::sync::Arc::new(crate::watermark::table::WatermarkTable::new(1));
+    bench.lane.serve_engine(alloc::sync::Arc::clone(&table));
+    bench.settle();
+    table.hints.publish(crate::watermark::hints::PublishedHints { is_leading: true, ..Default::default() });
+    let (replies, last) = commit_notices_after_last_record(&mut bench);
+    assert_eq!(replies, []);
+
+    let Lane { shards, context: cx, .. } = &mut bench.lane;
+    let term = shards[0].raft.term();
+    shards[0].confirm_for_peer(cx, TWO, 7, term);
+    cx.engines.outgoing.clear();
+    bench.lane.turn().unwrap();
+    assert_eq!(notices(&mut bench), [(TWO, last)]);
+    bench.advance_clock(Duration::from_millis(2));
+    bench.lane.turn().unwrap();
+    assert_eq!(notices(&mut bench), [(THREE, last)]);
 }
 
 /// Heartbeats overtake a long append, which needs many datagrams. A follower rejected them because it lacked the

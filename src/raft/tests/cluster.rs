@@ -387,13 +387,19 @@ impl Cluster {
                 let vote = Vote { term: grant.term(), candidate: Some(NodeId(to)) };
                 assert_eq!(node.disk_vote, vote, "{from} reported a vote before the flush");
             }
-            Message::RequestVote { term, .. } => {
+            Message::RequestVote { .. } => {
+                assert!(node.disk_log.starts_with(&node.log), "{from} requests votes before its entries are flushed");
+            }
+            Message::Append { term, .. } => {
                 let vote = Vote { term, candidate: Some(NodeId(from)) };
-                assert_eq!(node.disk_vote, vote, "{from} requests votes before its own is flushed");
+                assert_eq!(node.disk_vote, vote, "{from} leads before its own vote is flushed");
             }
             _ => {}
         }
-        let proposes = matches!(message, Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. });
+        let proposes = matches!(
+            message,
+            Message::PreVote { .. } | Message::PreVoteReply { granted: true, .. } | Message::RequestVote { .. }
+        );
         // A proposed term promises nothing.
         assert!(
             proposes || message.term() <= node.disk_vote.term,

@@ -14,6 +14,11 @@ const HUNG: u32 = u32::MAX;
 /// Runs a cluster with a fast network until a leader has committed an entry of its term, or for `timeouts` election
 /// timeouts. Each write of a node takes its number of election timeouts in `writes`. Returns the leader's term.
 fn elect(cluster: &mut Cluster, writes: &[u32], timeouts: u32) -> Option<Term> {
+    elect_without(cluster, writes, timeouts, |_| false)
+}
+
+/// Like [`elect`], but the network loses some messages.
+fn elect_without(cluster: &mut Cluster, writes: &[u32], timeouts: u32, is_lost: fn(&Message) -> bool) -> Option<Term> {
     let until = cluster.now.plus(timeouts * ELECTION_TIMEOUT);
     let mut began_at = alloc::vec![cluster.now; writes.len()];
     while cluster.now < until {
@@ -27,7 +32,9 @@ fn elect(cluster: &mut Cluster, writes: &[u32], timeouts: u32) -> Option<Term> {
             cluster.replicate(id);
             while let Some(envelope) = cluster.network.pop_front() {
                 let to = envelope.to;
-                cluster.deliver(envelope);
+                if !is_lost(&envelope.message) {
+                    cluster.deliver(envelope);
+                }
                 cluster.replicate(to);
             }
         }
@@ -97,11 +104,35 @@ fn transfer_waits_for_the_slow_vote_of_its_target() {
     cluster.step(leader, Input::Transfer { to: NodeId(target) });
     let began_at = cluster.now;
     while cluster.now.since(began_at) < 7 * ELECTION_TIMEOUT {
-        assert_eq!(elect(&mut cluster, &[HUNG; 3], 1), Some(Term(1)));
+        // A target of release 0.1.3 requests no vote before its own vote is durable.
+        let is_request = |message: &Message| matches!(message, Message::RequestVote { .. });
+        assert_eq!(elect_without(&mut cluster, &[HUNG; 3], 1, is_request), Some(Term(1)));
         assert!(cluster.propose(leader, 100).is_err(), "{:?} after the request", cluster.now.since(began_at));
     }
-    cluster.stabilize();
+    cluster.run_for(ELECTION_TIMEOUT / 2);
     assert_eq!(cluster.leaders.get(&2), Some(&target));
+}
+
+#[test]
+fn voters_write_while_the_candidate_does_and_count_only_after_it() {
+    let mut cluster = Cluster::new(3, 42);
+    assert_eq!(elect(&mut cluster, &[0; 3], 10), Some(Term(1)));
+    cluster.stabilize();
+    let leader = cluster.leaders[&1];
+    let target = leader % 3 + 1;
+    cluster.step(leader, Input::Transfer { to: NodeId(target) });
+    for _ in 0..2 {
+        while let Some(envelope) = cluster.network.pop_front() {
+            cluster.deliver(envelope);
+        }
+        for voter in (1..=3).filter(|id| *id != target) {
+            cluster.flush_one(voter);
+        }
+    }
+    assert!((1..=3).all(|id| id == target || cluster.nodes[&id].disk_vote.candidate == Some(NodeId(target))));
+    assert_eq!(cluster.raft(target).unwrap().role(), Role::Candidate);
+    cluster.flush_one(target);
+    assert_eq!(cluster.raft(target).unwrap().role(), Role::Leader);
 }
 
 /// Returns three nodes, of which 1 and 2 have voted for themselves in term 1. Their disks have needed `write` for that.

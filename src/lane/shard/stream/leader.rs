@@ -5,9 +5,10 @@ use core::time::Duration;
 use super::ShardStream;
 use super::term::StreamLeader;
 use crate::lane::context::streams::LaneStreams;
-use crate::limits::SUBMITS_PENDING_MAX;
+use crate::limits::{CLAIM_TIMESTAMP, SUBMITS_PENDING_MAX};
 use crate::raft::Raft;
-use crate::types::{Epoch, ShardId, Stamp, Time};
+use crate::types::{Epoch, ShardId, Stamp, Time, Timestamp};
+use crate::watermark::epochs::{StreamProgress, last_live};
 use crate::watermark::table::WatermarkTable;
 use crate::watermark::{ControlRecord, REGISTRY_SHARD};
 use crate::wire::client::{BusyReason, Outcome, StreamRequest, StreamStatus};
@@ -56,6 +57,34 @@ impl ShardStream {
             None
         };
         [own, if ends_here { leader.due_close(self.shard, &streams.table) } else { None }]
+    }
+
+    /// With bundles, returns the record that closes the epoch of `end`, which directly follows the scanned entries. The
+    /// only stream decides alone where the epoch ends, so the close need not wait for the commit of `end`.
+    #[cold]
+    pub(crate) fn close_after(&self, end: ControlRecord, streams: &LaneStreams) -> Option<ControlRecord> {
+        let is_alone = streams.table.has_bundles() && streams.registered == 1 && self.shard == REGISTRY_SHARD;
+        let floor = streams.table.floor(self.shard).filter(|_| is_alone)?;
+        let epoch = streams.published_epoch;
+        let mut position = self.position.clone();
+        position.apply(&end);
+        let last = last_live(epoch, core::iter::once(StreamProgress::new(&position, floor, epoch)))?;
+        Some(ControlRecord::EpochClosed { epoch, last })
+    }
+
+    /// Whether this node leads, and does not know all entries of earlier leaders yet.
+    pub(crate) fn awaits_first_commit(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.cut_due.is_none())
+    }
+
+    /// Whether the stamp is the first claim of the epoch that this leader's close will open.
+    fn is_claim_after_close(&self, table: &WatermarkTable, stamp: Stamp) -> bool {
+        let open = table.open_epoch();
+        let Some(leader) = self.leader.as_ref().filter(|leader| leader.closed_epoch == Some(open)) else {
+            return false;
+        };
+        let is_first = leader.cut_due == Some(false) && leader.last_appended.is_some_and(|last| last < stamp);
+        table.has_bundles() && is_first && stamp == Stamp::new(open.next(), Timestamp(CLAIM_TIMESTAMP))
     }
 
     /// As leader, plans to cut the open epoch if it has entries in this stream, because their engine has ended. Returns
@@ -161,6 +190,9 @@ impl ShardStream {
                 self.may_register(raft, table, stream).map(|()| ControlRecord::Register { stream })
             }
             StreamRequest::Advance(stamp) if !stamp.is_submittable() => Err(Outcome::Invalid),
+            StreamRequest::Advance(stamp) if self.is_claim_after_close(table, stamp) => {
+                Ok(ControlRecord::Advance(stamp))
+            }
             StreamRequest::Advance(stamp) => {
                 self.may_submit(raft, table, stamp).map(|()| ControlRecord::Advance(stamp))
             }
