@@ -474,7 +474,7 @@ typedef struct plimsoll_takeover_options {
     // An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
     // plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
     uint32_t patience_ms;
-    // Time that the thread of the callbacks polls before it sleeps. Default: 20 us.
+    // Time that the thread of the callbacks polls before it sleeps. Default: 0, or 20 us on a core of its own.
     uint32_t spin_us;
     // The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
     // record that the engine lacks.
@@ -973,32 +973,21 @@ plimsoll_status plimsoll_takeover_start_with(const struct plimsoll_takeover *tak
                                              const struct plimsoll_engine *engine,
                                              const struct plimsoll_engine_extras *extras);
 
-// Copies and submits a record of 1 byte to 64 MiB, and writes its stamp. Stamps follow the order of the submits over
-// all streams, and a record lives only if all earlier records of its epoch do. So submit a transaction before others
-// can read its writes. `epoch` is the epoch in which the transaction has begun. PLIMSOLL_NOT_LEADER: the engine does
-// not lead in it; after start_leading, that is final for the epoch. Waits while the stream's buffer is full.
-plimsoll_status plimsoll_takeover_submit(const struct plimsoll_takeover *takeover,
-                                         uint32_t stream,
-                                         uint32_t epoch,
-                                         const uint8_t *bytes,
-                                         size_t len,
-                                         struct plimsoll_stamp *stamp);
-
-// Joins at most PLIMSOLL_PARTS_MAX parts into one record, and submits it like plimsoll_takeover_submit. Does not wait
-// for room. PLIMSOLL_BUSY: the stream's buffer is full; retry.
-plimsoll_status plimsoll_takeover_try_submit(const struct plimsoll_takeover *takeover,
-                                             uint32_t stream,
-                                             uint32_t epoch,
-                                             const struct plimsoll_part *parts,
-                                             size_t count,
-                                             struct plimsoll_stamp *stamp);
-
 // Writes the fate of a submitted record. Waits for at most `timeout_us` while it is PLIMSOLL_FATE_PENDING. In a
 // callback, a timeout other than 0 returns PLIMSOLL_REENTERED. With a timeout of 0, the call takes no lock.
 plimsoll_status plimsoll_takeover_wait(const struct plimsoll_takeover *takeover,
                                        struct plimsoll_stamp stamp,
                                        uint64_t timeout_us,
                                        plimsoll_fate *fate);
+
+// Waits like plimsoll_takeover_wait, and meanwhile applies the leading engine's safe records on this thread. That
+// saves a hand-off between threads. The call may run the callbacks apply, apply_batch, store_bookmark, flush and
+// digest_tables, so the thread must hold no lock that they need. They still run one at a time. In a callback, the call
+// returns PLIMSOLL_REENTERED.
+plimsoll_status plimsoll_takeover_wait_applying(const struct plimsoll_takeover *takeover,
+                                                struct plimsoll_stamp stamp,
+                                                uint64_t timeout_us,
+                                                plimsoll_fate *fate);
 
 // Writes the fate of a submitted record like plimsoll_takeover_wait, but does not wait until this engine has applied
 // it: PLIMSOLL_FATE_SAFE means that the record is replicated and lives. A callback may wait here.
@@ -1062,6 +1051,39 @@ plimsoll_status plimsoll_takeover_stop(const struct plimsoll_takeover *takeover,
 // with PLIMSOLL_REENTERED does the handle stay. No other thread of the engine may use it: this is not detected.
 plimsoll_status plimsoll_takeover_close(struct plimsoll_takeover *takeover);
 
+// Copies and submits a record of 1 byte to 64 MiB, and writes its stamp. Stamps follow the order of the submits over
+// all streams, and a record lives only if all earlier records of its epoch do. So submit a transaction before others
+// can read its writes. `epoch` is the epoch in which the transaction has begun. PLIMSOLL_NOT_LEADER: the engine does
+// not lead in it; after start_leading, that is final for the epoch. Waits while the stream's buffer is full.
+plimsoll_status plimsoll_takeover_submit(const struct plimsoll_takeover *takeover,
+                                         uint32_t stream,
+                                         uint32_t epoch,
+                                         const uint8_t *bytes,
+                                         size_t len,
+                                         struct plimsoll_stamp *stamp);
+
+// Joins at most PLIMSOLL_PARTS_MAX parts into one record, and submits it like plimsoll_takeover_submit. Does not wait
+// for room. PLIMSOLL_BUSY: the stream's buffer is full; retry.
+plimsoll_status plimsoll_takeover_try_submit(const struct plimsoll_takeover *takeover,
+                                             uint32_t stream,
+                                             uint32_t epoch,
+                                             const struct plimsoll_part *parts,
+                                             size_t count,
+                                             struct plimsoll_stamp *stamp);
+
+// Submits a record like plimsoll_takeover_try_submit, and says that more records follow. With bundles, the records
+// then leave together: at plimsoll_takeover_send_submitted, at the next usual submit, or when a thread waits for a
+// fate. If the program forgets that, the takeover sends them within 10 ms.
+plimsoll_status plimsoll_takeover_try_submit_more(const struct plimsoll_takeover *takeover,
+                                                  uint32_t stream,
+                                                  uint32_t epoch,
+                                                  const struct plimsoll_part *parts,
+                                                  size_t count,
+                                                  struct plimsoll_stamp *stamp);
+
+// Sends the records of plimsoll_takeover_try_submit_more. An event loop calls it before it sleeps.
+plimsoll_status plimsoll_takeover_send_submitted(const struct plimsoll_takeover *takeover);
+
 // Tests an engine's functions without nodes: see docs/engines.md. PLIMSOLL_CHECK_FAILED: plimsoll_last_error names the
 // broken rule, the seed and the stamp. The check starts this program again as a child, which ends within this call.
 // Whatever the program does before the call therefore happens in each child, too.
@@ -1098,6 +1120,11 @@ plimsoll_status plimsoll_watch_descriptor(const struct plimsoll_watch *watch,
 // Makes the watch's descriptor unreadable until the next change. Never blocks. Reading 8 bytes from the descriptor
 // does the same.
 plimsoll_status plimsoll_watch_clear(const struct plimsoll_watch *watch);
+
+// Clears the descriptor like plimsoll_watch_clear, and applies the leading engine's safe records on this thread, by
+// the rules of plimsoll_takeover_wait_applying. The next commit then makes the descriptor readable directly, so call
+// this whenever the descriptor is readable. Beside a node in another process, the call only clears the descriptor.
+plimsoll_status plimsoll_watch_apply(const struct plimsoll_watch *watch);
 
 // Closes the watch's descriptor, and frees the handle; null is allowed. No other thread may use the watch: this is not
 // detected.

@@ -70,6 +70,13 @@ pub(crate) struct Arguments {
     /// One thread of the engine serves all clients through one stream, and sleeps on the takeover's descriptor
     #[arg(long, requires = "takeover", conflicts_with = "owned")]
     event_loop: bool,
+    /// The engine's own threads apply its records, and an event loop says that more submits follow
+    #[arg(long, requires = "takeover")]
+    applies: bool,
+    /// The engines save empty checkpoints, and the logs keep all later records [default: the logs drop their oldest
+    /// records]
+    #[arg(long, requires = "takeover")]
+    checkpoints: bool,
     /// Do not measure the disk and the network alone
     #[arg(long)]
     no_floor: bool,
@@ -139,7 +146,12 @@ fn create_cluster(arguments: &Arguments) -> Result<Cluster, CommandError> {
     let options = |tune| ClusterOptions { segment_mib, capacity_mib, preallocate, tune, ..ClusterOptions::default() };
     if arguments.takeover {
         let tune = if arguments.bundles.is_some() { tune_for_bundles } else { tune_for_takeover };
-        arguments.cluster.create("bench", options(tune))
+        let mut cluster = arguments.cluster.create("bench", options(tune))?;
+        for id in cluster.ids().into_iter().filter(|_| arguments.checkpoints) {
+            let configured = cluster.reconfigure(id, |config| config.log.reclaim = Reclaim::Saved);
+            configured.map_err(CommandError::context("configuring the nodes"))?;
+        }
+        Ok(cluster)
     } else {
         arguments.cluster.start("bench", options(if arguments.rings { tune_for_rings } else { tune_for_tcp }))
     }
@@ -151,7 +163,14 @@ fn run_load(arguments: &Arguments, cluster: &mut Cluster, interrupt: &Interrupt)
     let duration = Duration::from_secs(arguments.seconds);
     let segments = arguments.created_mib.unwrap_or(0) / CREATED_SEGMENT_MIB;
     if arguments.takeover {
-        let mut load = TakeoverLoad::open(shape, arguments.style(), cluster, &mut || interrupt.check())?;
+        let mut load = TakeoverLoad::open(
+            shape,
+            arguments.style(),
+            arguments.applies,
+            arguments.checkpoints,
+            cluster,
+            &mut || interrupt.check(),
+        )?;
         await_segments(cluster, segments, interrupt)?;
         return load.run(duration, &mut || check(cluster, interrupt));
     }

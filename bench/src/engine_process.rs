@@ -53,12 +53,14 @@ pub(crate) struct EnginePlan {
     pub(crate) used_streams: u32,
     /// Whether an engine owns the streams that no round uses.
     pub(crate) owns_idle_streams: bool,
+    /// Whether an engine saves checkpoints, which are empty.
+    pub(crate) saves: bool,
 }
 
 impl EnginePlan {
     /// Returns the plan for engines that follow [`LEADER`], and submit nothing.
     pub(crate) fn following(streams: u32) -> EnginePlan {
-        EnginePlan { streams, rounds: 0, used_streams: streams, owns_idle_streams: false }
+        EnginePlan { streams, rounds: 0, used_streams: streams, owns_idle_streams: false, saves: false }
     }
 
     /// Lets the cluster's processes run engines with this plan when they start.
@@ -69,6 +71,7 @@ impl EnginePlan {
             "rounds": self.rounds,
             "used_streams": self.used_streams,
             "owns_idle_streams": self.owns_idle_streams,
+            "saves": self.saves,
         });
         let path = cluster.directory().join(PLAN_FILE);
         std::fs::write(&path, plan.to_string()).map_err(CommandError::context(path.display()))
@@ -81,6 +84,7 @@ impl EnginePlan {
             rounds: plan["rounds"].as_u64()?,
             used_streams: plan["used_streams"].as_u64()?.try_into().ok()?,
             owns_idle_streams: plan["owns_idle_streams"].as_bool()?,
+            saves: plan["saves"].as_bool()?,
         })
     }
 }
@@ -98,6 +102,14 @@ impl Engine for EmptyEngine {
         }
         Ok(())
     }
+
+    fn save(&mut self, directory: &Path) -> io::Result<()> {
+        std::fs::write(directory.join("tables"), "")
+    }
+
+    fn load(&mut self, _: Option<&Path>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A node and its engine in this process.
@@ -112,7 +124,7 @@ impl EmbeddedEngine {
         let node = Node::start(config).map_err(CommandError::new)?;
         let mut options = node.takeover_options();
         options.streams = plan.streams;
-        options.checkpoints = false;
+        options.checkpoints = plan.saves;
         options.may_lead = may_lead;
         options.first_leader = Some(LEADER);
         let takeover = Takeover::new(options).map_err(CommandError::new)?;

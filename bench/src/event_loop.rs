@@ -17,6 +17,9 @@ use crate::takeover_load::LoadPhases;
 
 const STREAM: ShardId = ShardId(0);
 
+/// The pause before a refused submit is repeated, unless a fate comes first.
+const ROOM_PAUSE: Duration = Duration::from_micros(500);
+
 pub(crate) struct EventLoop<'a> {
     takeover: &'a Takeover,
     epoch: Epoch,
@@ -24,6 +27,10 @@ pub(crate) struct EventLoop<'a> {
     payload: Vec<u8>,
     /// The transactions that a closed loop keeps in flight.
     window: usize,
+    /// Whether the loop applies the records, and says that more submits follow.
+    applies: bool,
+    /// Whether the last submit was refused for lack of room.
+    is_refused: bool,
     /// `None` in a closed loop.
     arrivals: Option<Arrivals>,
     /// The transactions without a fate, and the times from which their latencies count.
@@ -32,11 +39,19 @@ pub(crate) struct EventLoop<'a> {
 }
 
 impl<'a> EventLoop<'a> {
-    pub(crate) fn new(takeover: &'a Takeover, epoch: Epoch, shape: &LoadShape, phases: &'a LoadPhases) -> Self {
+    pub(crate) fn new(
+        takeover: &'a Takeover,
+        epoch: Epoch,
+        shape: &LoadShape,
+        applies: bool,
+        phases: &'a LoadPhases,
+    ) -> Self {
         EventLoop {
             takeover,
             epoch,
             phases,
+            applies,
+            is_refused: false,
             payload: payload(shape.bytes as usize),
             window: shape.clients as usize * shape.outstanding as usize,
             arrivals: shape.rate.map(|rate| Arrivals::new(Instant::now(), rate)),
@@ -50,17 +65,23 @@ impl<'a> EventLoop<'a> {
         let watch = self.takeover.watch().map_err(CommandError::new)?;
         let mut ended_at = None;
         loop {
-            watch.clear();
+            if self.applies {
+                watch.apply()
+            } else {
+                watch.clear()
+            }
             let now = self.collect()?;
             if self.phases.has_ended() {
                 ended_at.get_or_insert(now);
             }
             let next_due = self.submit_due(ended_at.unwrap_or(now))?;
+            self.takeover.send_submitted();
             if ended_at.is_some() && (self.arrivals.is_none() || next_due.is_some() && self.in_flight.is_empty()) {
                 return Ok(self.latencies);
             }
             let timeout = match next_due {
                 Some(due) if ended_at.is_none() => due.saturating_duration_since(Instant::now()),
+                _ if self.is_refused => ROOM_PAUSE,
                 _ => CHECK_PERIOD,
             };
             match poll(&mut [PollFd::new(&watch, PollFlags::IN)], Some(&timespec(timeout))) {
@@ -97,6 +118,8 @@ impl<'a> EventLoop<'a> {
 
     /// Submits what is due at `now`. Returns the time of the next arrival, or `None` if it waits for a fate.
     fn submit_due(&mut self, now: Instant) -> Result<Option<Instant>, CommandError> {
+        let submit = if self.applies { Takeover::try_submit_more } else { Takeover::try_submit };
+        self.is_refused = false;
         loop {
             let since = match &self.arrivals {
                 Some(arrivals) => arrivals.next_due(),
@@ -106,9 +129,12 @@ impl<'a> EventLoop<'a> {
             if since > now {
                 return Ok(Some(since));
             }
-            match self.takeover.try_submit(STREAM, self.epoch, &[&self.payload]) {
+            match submit(self.takeover, STREAM, self.epoch, &[&self.payload]) {
                 Ok(stamp) => self.in_flight.push_back((stamp, since)),
-                Err(SubmitRefusal::Busy) => return Ok(None),
+                Err(SubmitRefusal::Busy) => {
+                    self.is_refused = true;
+                    return Ok(None);
+                }
                 Err(refusal) => return Err(CommandError::new(refusal)),
             }
             if let Some(arrivals) = &mut self.arrivals {

@@ -122,7 +122,7 @@ fn start(arguments: &Arguments, plan: &EnginePlan, interrupt: &Interrupt) -> Res
 }
 
 fn resident_mib(arguments: &Arguments, streams: u32, interrupt: &Interrupt) -> Result<f64, CommandError> {
-    let plan = EnginePlan { streams, rounds: 1, used_streams: 1, owns_idle_streams: arguments.owned };
+    let plan = EnginePlan { streams, rounds: 1, used_streams: 1, owns_idle_streams: arguments.owned, saves: false };
     let mut cluster = start(arguments, &plan, interrupt)?;
     std::thread::sleep(IDLE_TIME);
     check(&mut cluster, interrupt)?;
@@ -130,7 +130,7 @@ fn resident_mib(arguments: &Arguments, streams: u32, interrupt: &Interrupt) -> R
 }
 
 fn failover_ms(arguments: &Arguments, streams: u32, interrupt: &Interrupt) -> Result<f64, CommandError> {
-    let plan = EnginePlan { streams, rounds: u64::MAX, used_streams: streams, owns_idle_streams: false };
+    let plan = EnginePlan { rounds: u64::MAX, ..EnginePlan::following(streams) };
     let mut cluster = start(arguments, &plan, interrupt)?;
     std::thread::sleep(WARM_UP);
     let (_, leader) = await_found(&mut cluster, interrupt, latest_leader)?;

@@ -36,6 +36,8 @@ pub(crate) struct TakeoverLoad {
     epoch: Epoch,
     shape: LoadShape,
     style: EngineStyle,
+    /// Whether the threads of the load apply the records.
+    applies: bool,
 }
 
 /// The time in which the threads count their latencies, and the signal to end.
@@ -56,10 +58,12 @@ impl TakeoverLoad {
     pub(crate) fn open(
         shape: LoadShape,
         style: EngineStyle,
+        applies: bool,
+        saves: bool,
         cluster: &mut Cluster,
         check: CheckFn<'_>,
     ) -> Result<TakeoverLoad, CommandError> {
-        let plan = EnginePlan::following(shape.shards.end);
+        let plan = EnginePlan { saves, ..EnginePlan::following(shape.shards.end) };
         plan.install(cluster)?;
         cluster.create().map_err(CommandError::context("creating the cluster"))?;
         for id in cluster.ids().into_iter().filter(|id| *id != LEADER) {
@@ -69,7 +73,7 @@ impl TakeoverLoad {
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
             if let Some(epoch) = engine.takeover.wait_until_leading(CHECK_PERIOD) {
-                return Ok(TakeoverLoad { engine, epoch, shape, style });
+                return Ok(TakeoverLoad { engine, epoch, shape, style, applies });
             }
             engine.check()?;
             check()?;
@@ -106,7 +110,9 @@ impl TakeoverLoad {
 
     fn serve(&self, stream: ShardId, phases: &LoadPhases) -> Result<Histogram<u64>, CommandError> {
         match self.style {
-            EngineStyle::EventLoop => EventLoop::new(&self.engine.takeover, self.epoch, &self.shape, phases).run(),
+            EngineStyle::EventLoop => {
+                EventLoop::new(&self.engine.takeover, self.epoch, &self.shape, self.applies, phases).run()
+            }
             EngineStyle::Threads | EngineStyle::OwningThreads => self.submit(stream, phases),
         }
     }
@@ -129,7 +135,8 @@ impl TakeoverLoad {
                 in_flight.push_back((submitted.map_err(CommandError::new)?, submitted_at));
             }
             let Some((stamp, submitted_at)) = in_flight.pop_front() else { break };
-            let fate = takeover.wait(stamp, PATIENCE);
+            let fate =
+                if self.applies { takeover.wait_applying(stamp, PATIENCE) } else { takeover.wait(stamp, PATIENCE) };
             if fate != SubmitFate::Safe {
                 return Err(CommandError(format!("record {stamp} has the fate {fate:?}")));
             }

@@ -101,7 +101,7 @@ std::optional<plimsoll_stamp> submit(plimsoll::OwnedStream &stream, uint32_t epo
     return stream.publish(len);
 }
 
-// Runs the next transactions, and waits until they are applied or dead.
+// Runs the next transactions, and applies them on this thread once they are safe.
 void run_batch(plimsoll::Takeover &takeover, plimsoll::OwnedStream &stream, uint32_t epoch, uint64_t first, uint64_t last, size_t bytes) {
     std::optional<plimsoll_stamp> submitted;
     for (uint64_t number = first; number <= last; number++) {
@@ -109,7 +109,7 @@ void run_batch(plimsoll::Takeover &takeover, plimsoll::OwnedStream &stream, uint
         if (!stamp) break;
         submitted = stamp;
     }
-    if (submitted) takeover.wait(*submitted);
+    if (submitted) takeover.wait_applying(*submitted);
 }
 
 std::atomic<bool> is_terminated{false};

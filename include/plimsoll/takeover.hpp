@@ -336,6 +336,10 @@ class TakeoverWatch {
     /// Makes the descriptor unreadable until the next change. Never blocks.
     void clear() const { check(plimsoll_watch_clear(get())); }
 
+    /// Clears the descriptor, and applies safe records on this thread, by the rules of `Takeover::wait_applying`. Call it
+    /// whenever the descriptor is readable.
+    void apply() const { check(plimsoll_watch_apply(get())); }
+
     plimsoll_watch *get() const { return watch_.get(); }
 
   private:
@@ -394,17 +398,17 @@ class Takeover {
 
     /// Submits the joined parts as one record, without waiting. Returns PLIMSOLL_OK, PLIMSOLL_BUSY or PLIMSOLL_NOT_LEADER.
     plimsoll_status try_submit(uint32_t stream, uint32_t epoch, std::initializer_list<std::string_view> parts, plimsoll_stamp &stamp) {
-        if (parts.size() == 1) {
-            const plimsoll_part part = part_of(*parts.begin());
-            return try_submit_parts(stream, epoch, &part, 1, stamp);
-        }
-        plimsoll_part converted[PLIMSOLL_PARTS_MAX] = {};
-        // The library rejects too many parts before it reads them.
-        for (size_t at = 0; at < std::min<size_t>(parts.size(), PLIMSOLL_PARTS_MAX); at++) {
-            converted[at] = part_of(parts.begin()[at]);
-        }
-        return try_submit_parts(stream, epoch, converted, parts.size(), stamp);
+        return submit_parts(plimsoll_takeover_try_submit, stream, epoch, parts, stamp);
     }
+
+    /// Submits like `try_submit`, and says that more records follow. They leave together at `send_submitted`, at the next
+    /// usual submit, or when a thread waits for a fate.
+    plimsoll_status try_submit_more(uint32_t stream, uint32_t epoch, std::initializer_list<std::string_view> parts, plimsoll_stamp &stamp) {
+        return submit_parts(plimsoll_takeover_try_submit_more, stream, epoch, parts, stamp);
+    }
+
+    /// Sends the records of `try_submit_more`. An event loop calls it before it sleeps.
+    void send_submitted() { check(plimsoll_takeover_send_submitted(get())); }
 
     /// Gives the caller a stream for itself. Other submits to the stream throw while the result lives.
     OwnedStream own_stream(uint32_t stream) {
@@ -427,6 +431,15 @@ class Takeover {
     plimsoll_fate wait(plimsoll_stamp stamp, Timeout timeout = std::chrono::microseconds::max()) const {
         plimsoll_fate fate = PLIMSOLL_FATE_UNKNOWN;
         check(plimsoll_takeover_wait(get(), stamp, timeout.microseconds(), &fate));
+        return fate;
+    }
+
+    /// Waits like `wait`, and meanwhile applies the leading engine's safe records on this thread. That saves a hand-off
+    /// between threads. The thread must hold no lock that `apply`, `apply_batch`, `store_bookmark`, `flush` or
+    /// `digest_tables` needs. They still run one at a time.
+    plimsoll_fate wait_applying(plimsoll_stamp stamp, Timeout timeout = std::chrono::microseconds::max()) const {
+        plimsoll_fate fate = PLIMSOLL_FATE_UNKNOWN;
+        check(plimsoll_takeover_wait_applying(get(), stamp, timeout.microseconds(), &fate));
         return fate;
     }
 
@@ -559,8 +572,14 @@ class Takeover {
   private:
     static plimsoll_part part_of(std::string_view bytes) { return {reinterpret_cast<const uint8_t *>(bytes.data()), bytes.size()}; }
 
-    plimsoll_status try_submit_parts(uint32_t stream, uint32_t epoch, const plimsoll_part *parts, size_t count, plimsoll_stamp &stamp) const {
-        const plimsoll_status status = plimsoll_takeover_try_submit(get(), stream, epoch, parts, count, &stamp);
+    plimsoll_status submit_parts(decltype(plimsoll_takeover_try_submit) *submit, uint32_t stream, uint32_t epoch,
+                                 std::initializer_list<std::string_view> parts, plimsoll_stamp &stamp) const {
+        plimsoll_part converted[PLIMSOLL_PARTS_MAX];
+        // The library rejects too many parts before it reads them.
+        for (size_t at = 0; at < std::min<size_t>(parts.size(), PLIMSOLL_PARTS_MAX); at++) {
+            converted[at] = part_of(parts.begin()[at]);
+        }
+        const plimsoll_status status = submit(get(), stream, epoch, parts.size() == 0 ? nullptr : converted, parts.size(), &stamp);
         if (status != PLIMSOLL_BUSY && status != PLIMSOLL_NOT_LEADER) check(status);
         return status;
     }

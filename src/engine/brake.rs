@@ -4,6 +4,8 @@
 //! since. Their product is the time that the spare would need. From half of the set time on, the leader leaves an
 //! interval between its records, which grows steadily. The leader has the spare's rate at three quarters of the set
 //! time, and half of that rate from the set time on. The spare that allows the shortest interval decides.
+//!
+//! The same allowance keeps the interval that [the log](super::filling) asks for.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -33,7 +35,7 @@ pub(super) struct SubmitBrake {
     /// For each spare that has fallen behind, the leader's least mean time for a record of that spare's backlog.
     unbraked_ns: BTreeMap<NodeId, u64>,
     slow_spares: NodeSet,
-    /// The least time between two records, or 0.
+    /// The least time between two records for the spares' sake, or 0.
     interval_ns: u64,
     review_at: Time,
     /// The allowance has got the records for the time up to here.
@@ -86,11 +88,12 @@ impl SubmitBrake {
     pub(super) fn step(
         &mut self,
         submitted: Option<SubmitMark>,
+        log_interval_ns: u64,
         options: &LeadershipOptions,
         ledger: &Ledger,
         allowance: &SubmitAllowance,
     ) {
-        let (Some(mark), Some(within)) = (submitted, options.spare_within) else {
+        let Some(mark) = submitted else {
             self.marks.clear();
             self.unbraked_ns.clear();
             self.slow_spares = NodeSet::default();
@@ -98,12 +101,12 @@ impl SubmitBrake {
             allowance.change(|_| UNLIMITED);
             return;
         };
-        if mark.at >= self.review_at {
+        if let Some(within) = options.spare_within.filter(|_| mark.at >= self.review_at) {
             self.review_at = mark.at.plus(options.long_pause());
             self.add_mark(mark);
             self.review(mark, within, ledger);
         }
-        self.refill(mark.at, options, allowance);
+        self.refill(mark.at, self.interval_ns.max(log_interval_ns), options, allowance);
     }
 
     fn add_mark(&mut self, mark: SubmitMark) {
@@ -152,15 +155,15 @@ impl SubmitBrake {
         Some((record_ns as f64 * (4.0 * share.min(1.0) - 2.0)) as u64)
     }
 
-    fn refill(&mut self, now: Time, options: &LeadershipOptions, allowance: &SubmitAllowance) {
-        let Some(due) = (now.since(self.refilled_to).as_nanos() as u64).checked_div(self.interval_ns) else {
+    fn refill(&mut self, now: Time, interval_ns: u64, options: &LeadershipOptions, allowance: &SubmitAllowance) {
+        let Some(due) = (now.since(self.refilled_to).as_nanos() as u64).checked_div(interval_ns) else {
             self.refilled_to = now;
             allowance.change(|_| UNLIMITED);
             return;
         };
-        self.refilled_to = self.refilled_to.plus(Duration::from_nanos(due * self.interval_ns));
-        let most = (options.long_pause().as_nanos() as u64).div_ceil(self.interval_ns);
-        if allowance.change(|left| left.saturating_add(due).min(most)) == 0 {
+        self.refilled_to = self.refilled_to.plus(Duration::from_nanos(due * interval_ns));
+        let most = (options.long_pause().as_nanos() as u64).div_ceil(interval_ns);
+        if allowance.change(|left| left.saturating_add(due).min(most)) == 0 && interval_ns == self.interval_ns {
             self.delays_until = now.plus(options.patience);
         }
     }

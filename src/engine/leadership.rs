@@ -2,7 +2,8 @@
 //!
 //! 1. **Gathering.** The leader of each stream transfers it to the leader of shard 0. That node registers the streams.
 //! 2. **Claim.** When one node leads all streams and its engine has applied all earlier epochs, it advances stream 0 to
-//!    [`CLAIM`]. Stamps grow strictly, so only one claim commits in an epoch. The tenure then begins.
+//!    [`CLAIM`]. Stamps grow strictly, so only one claim commits in an epoch. The tenure then begins. With bundles,
+//!    the engine of a new leader claims the next epoch at once, and applies the rest of the former epoch meanwhile.
 //! 3. **End.** The tenure ends with any change of a leader or of the epoch. The streams that are left get their last
 //!    records and advance to the clock, so that as many records as possible live.
 //! 4. **Cut.** Outside of a tenure, a node cuts the epoch in its streams if the epoch was used or is closing.
@@ -12,6 +13,7 @@
 use super::applier::TakeoverState;
 use super::brake::SubmitBrake;
 use super::digests::RoundClock;
+use super::filling::FillMeter;
 use super::lease::Lease;
 use super::ledger::{ApplierTask, Ledger};
 use super::options::LeadershipOptions;
@@ -83,8 +85,8 @@ struct StreamView {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TenureStage {
     Following,
-    /// The claim of this epoch has committed.
-    Claimed(Epoch),
+    /// The claim of this epoch has committed. The engine has time to apply the earlier epochs until the deadline.
+    Claimed(Epoch, Time),
     Leading(Epoch),
     /// No records are accepted. The accepted records have time to commit until the deadline.
     Ending(Epoch, Time),
@@ -98,6 +100,7 @@ pub(crate) struct Leadership {
     stage: TenureStage,
     lease: Lease,
     brake: SubmitBrake,
+    filling: FillMeter,
     rounds: RoundClock,
     /// Whether the tables had diverged at the last step.
     has_diverged: bool,
@@ -149,6 +152,7 @@ impl Leadership {
             stage: TenureStage::Following,
             lease: Lease::new(now),
             brake: SubmitBrake::new(),
+            filling: FillMeter::default(),
             rounds: RoundClock::default(),
             has_diverged: false,
             next_round: now,
@@ -241,7 +245,7 @@ impl Leadership {
             }
             (LeadershipRequest::Declare(streams), Outcome::Committed { .. }) => self.registered = streams,
             (LeadershipRequest::Control(_, StreamRequest::Advance(claim)), Outcome::Committed { .. }) => {
-                self.stage = TenureStage::Claimed(claim.epoch);
+                self.stage = TenureStage::Claimed(claim.epoch, now.plus(self.options.patience));
             }
             (_, Outcome::Accepted) => view.retry_at = now.plus(self.options.long_pause()),
             _ => view.retry_at = now.plus(self.options.tick),
@@ -279,7 +283,10 @@ impl Leadership {
         self.update_stage(now, ledger, &state.streams);
         ledger.wants_lead &= ledger.granted.is_none();
         let submitted = ledger.granted.map(|epoch| state.streams.mark(now, epoch));
-        self.brake.step(submitted, &self.options, ledger, &state.allowance);
+        self.filling.observe(now, ledger.log_used_permille, submitted.map_or(0, |mark| mark.records));
+        ledger.log_growth = self.filling.growth(now, &self.options);
+        let log_interval_ns = if ledger.save_report.takes_requests { self.filling.interval_ns(now) } else { 0 };
+        self.brake.step(submitted, log_interval_ns, &self.options, ledger, &state.allowance);
         self.subscribe(ledger, requests);
         self.watermark = ledger.watermark;
         self.confirm_reads(now, ledger, requests);
@@ -300,7 +307,7 @@ impl Leadership {
             }
         }
         if now >= self.next_status {
-            self.next_status = now.plus(self.options.long_pause());
+            self.next_status = now.plus(self.filling.look_pause(now, &self.options));
             self.ask_statuses(requests);
         }
     }
@@ -438,9 +445,12 @@ impl Leadership {
 
     fn update_stage(&mut self, now: Time, ledger: &mut Ledger, streams: &SubmitPath<impl StreamPort>) {
         let is_node_lost = self.lease.silence() >= self.options.timeout;
-        if let TenureStage::Claimed(epoch) = self.stage {
-            self.stage = TenureStage::Following;
-            if self.can_lead_in(epoch) && !ledger.must_follow() {
+        if let TenureStage::Claimed(epoch, deadline) = self.stage {
+            let view = &self.views[0];
+            let is_opening = view.status.is_some_and(|it| it.term == view.claimed_in && it.epoch < epoch);
+            if ledger.must_follow() || now >= deadline || !is_opening && !self.can_lead_in(epoch) {
+                self.stage = TenureStage::Following;
+            } else if !is_opening && has_reached(ledger, epoch) {
                 ledger.grant(epoch, streams);
                 self.stage = TenureStage::Leading(epoch);
             }
@@ -471,8 +481,12 @@ impl Leadership {
 
     /// Returns the request that a stream needs outside of a tenure.
     fn next_request(&mut self, now: Time, stream: ShardId, ledger: &Ledger) -> Option<LeadershipRequest> {
-        let view = &self.views[stream.0 as usize];
+        let view = self.views[stream.0 as usize];
         let status = view.status.filter(|status| status.role == Role::Leader)?;
+        if !status.takes_records && view.claimed_in != status.term && self.may_claim_early(now, status.epoch, ledger) {
+            self.views[0].claimed_in = status.term;
+            return Some(claim_of(status.epoch.next()));
+        }
         if view.needs_cut() && !self.is_claiming() {
             return Some(LeadershipRequest::Control(stream, StreamRequest::CutEpoch(status.epoch)));
         }
@@ -492,23 +506,34 @@ impl Leadership {
         }
     }
 
+    /// Whether the engine may claim the epoch after `open`, which its node is about to close.
+    fn may_claim_early(&self, now: Time, open: Epoch, ledger: &Ledger) -> bool {
+        let LeadershipOptions { node, may_lead, bundled_streams, .. } = self.options;
+        bundled_streams.is_some_and(|streams| self.registered >= streams)
+            && may_lead
+            && self.first_leader(now).is_none_or(|first| first == node)
+            && !ledger.must_follow()
+            && !self.lease.is_hung()
+            && self.lease.lag.has_caught_up()
+            && has_reached(ledger, open)
+    }
+
     fn is_claiming(&self) -> bool {
         matches!(self.views[0].pending, Some(LeadershipRequest::Control(_, StreamRequest::Advance(_))))
     }
 
     /// Returns the claim of an epoch, if the engine can lead in it.
     fn claim(&mut self, epoch: Epoch, ledger: &Ledger) -> Option<LeadershipRequest> {
-        let has_replayed = ledger.applied().is_some_and(|applied| applied.epoch == epoch);
         let mut statuses = self.views.iter().map(|view| view.status);
         let is_unused =
             statuses.all(|it| it.is_some_and(|it| it.takes_records && it.epoch == epoch && it.stands_at.0 == 0));
-        if !has_replayed || !is_unused || self.lease.is_hung() {
+        if !has_reached(ledger, epoch) || !is_unused || self.lease.is_hung() {
             return None;
         }
         for view in &mut self.views {
             view.claimed_in = view.status?.term;
         }
-        Some(LeadershipRequest::Control(ShardId(0), StreamRequest::Advance(Stamp::new(epoch, CLAIM))))
+        Some(claim_of(epoch))
     }
 
     /// The leader of shard 0.
@@ -521,4 +546,13 @@ impl Leadership {
     fn first_leader(&self, now: Time) -> Option<NodeId> {
         self.options.first_leader.filter(|_| now < self.first_leader_until)
     }
+}
+
+fn claim_of(epoch: Epoch) -> LeadershipRequest {
+    LeadershipRequest::Control(ShardId(0), StreamRequest::Advance(Stamp::new(epoch, CLAIM)))
+}
+
+/// Whether the engine has applied all epochs before this epoch.
+fn has_reached(ledger: &Ledger, epoch: Epoch) -> bool {
+    ledger.applied().is_some_and(|applied| applied.epoch == epoch)
 }

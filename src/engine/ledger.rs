@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::SubmitFate;
 use super::digests::TableAudit;
 use super::fates::{FateBoard, TenureFates};
+use super::filling::LogGrowth;
 use super::news::{LedgerNews, LedgerView};
 use super::port::StreamPort;
 use super::proof::SaveProof;
@@ -97,6 +98,7 @@ pub(crate) struct Ledger {
     pub(crate) leader: Option<NodeId>,
     /// The largest part of a lane's log that cannot be overwritten, in thousandths.
     pub(crate) log_used_permille: u16,
+    pub(crate) log_growth: LogGrowth,
     /// The length of the longest record beside the entries of other owners. `None` if the node has not stated it.
     pub(crate) record_bytes_max: Option<usize>,
     /// The highest level of the cluster that a node has stated.

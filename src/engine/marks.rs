@@ -5,10 +5,11 @@
 
 use core::time::Duration;
 
+use super::filling::WORTH_PERMILLE;
 use super::ledger::Ledger;
 use super::options::LeadershipOptions;
 use super::saves::{CHECKPOINT_PAUSES, has_usable_tables};
-use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
+use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::types::{ClusterLevel, Index, NodeId, Time};
 use crate::watermark::need::covers;
 use crate::wire::engine::MarkSurvey;
@@ -36,6 +37,8 @@ pub(crate) struct MarkSchedule {
     /// The entries that the node's mark covers. Tables that are behind must not replace it, because the tables that
     /// reach it may only be unmounted.
     marked: Vec<Index>,
+    /// The log's written part at the last attempt.
+    marked_with_permille: u64,
     next_at: Time,
 }
 
@@ -50,7 +53,14 @@ pub(super) fn is_source(node: NodeId, ledger: &Ledger) -> bool {
 impl MarkSchedule {
     pub(super) fn new(options: &LeadershipOptions) -> MarkSchedule {
         let pause = CHECKPOINT_PAUSES * options.long_pause();
-        MarkSchedule { pause, is_possible: false, last_end: MarkEnd::Marked, marked: Vec::new(), next_at: Time(0) }
+        MarkSchedule {
+            pause,
+            is_possible: false,
+            last_end: MarkEnd::Marked,
+            marked: Vec::new(),
+            marked_with_permille: 0,
+            next_at: Time(0),
+        }
     }
 
     /// Whether marks make room in the log, so that it needs no checkpoint.
@@ -75,15 +85,18 @@ impl MarkSchedule {
 
     /// Returns whether a mark must be made now.
     pub(super) fn is_due(&self, now: Time, ledger: &Ledger) -> bool {
-        let is_filling = ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE && ledger.read != self.marked;
+        let is_filling = ledger.log_growth.lacks_room(ledger.log_used_permille) && ledger.read != self.marked;
         let has_reason = is_filling || ledger.advice.is_lost();
-        has_reason && now >= self.next_at && self.is_allowed(ledger) && has_usable_tables(ledger)
+        let has_grown = self.last_end == MarkEnd::Marked
+            && ledger.log_growth.written_permille >= self.marked_with_permille + u64::from(WORTH_PERMILLE);
+        has_reason && (now >= self.next_at || has_grown) && self.is_allowed(ledger) && has_usable_tables(ledger)
     }
 
     /// Notes the end of the attempt.
     pub(crate) fn end(&mut self, now: Time, end: MarkEnd, ledger: &mut Ledger) {
         self.is_possible = end != MarkEnd::Declined;
         self.last_end = end;
+        self.marked_with_permille = ledger.log_growth.written_permille;
         self.next_at = now.plus(self.pause * if end == MarkEnd::Failed { FAILURE_PAUSES } else { 1 });
         if end == MarkEnd::Marked {
             self.marked.clone_from(&ledger.read);

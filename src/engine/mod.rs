@@ -26,6 +26,7 @@
 // lease.rs       the engine's state for its node; a hung callback, and a silent node
 // lag.rs         the engine's lag and speed, and the time at which a leader yields
 // brake.rs       slowing a leader down, so that a spare stays near
+// filling.rs     the growth of the log, and slowing a leader down until a checkpoint makes room
 // reads.rs       confirmed reads
 // applier.rs     the order of the callbacks
 // origins.rs     the choice between durable tables, checkpoints and the whole log
@@ -59,6 +60,7 @@ mod digests;
 mod error;
 pub(crate) mod fates;
 mod figures;
+mod filling;
 mod lag;
 mod latency;
 pub(crate) mod leadership;
@@ -104,7 +106,8 @@ pub use crate::wire::engine::EngineState;
 
 /// The functions that an engine supplies to a [`Takeover`].
 ///
-/// One thread of the takeover calls them, one at a time. A panic ends the takeover: no further function is called, and
+/// One thread of the takeover calls them, one at a time, unless the program [applies records
+/// itself](Takeover::wait_applying). A panic ends the takeover: no further function is called, and
 /// the engine of another node starts to lead. So does an error, except in a save, a sync, a load or a digest.
 /// `last_bookmark` and `load` may take any time. If another function takes longer than [`TakeoverOptions::timeout`],
 /// another engine starts to lead, too. `save` gets four times as long.

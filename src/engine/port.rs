@@ -25,6 +25,9 @@ pub(crate) trait StreamPort {
     /// last poll: it may have woken nobody.
     fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool;
 
+    /// Wakes the sealer of bundles now.
+    fn wake_sealer(&mut self);
+
     /// Returns a call that gives the port all its memory, if it lacks some. The call takes milliseconds.
     fn populator(&self) -> Option<impl FnOnce() + use<Self>> {
         None::<fn()>
@@ -39,6 +42,15 @@ pub(crate) trait StreamPort {
 pub(crate) enum SubmittingThread {
     AnyThread,
     Owner,
+}
+
+/// Whether the submitting thread has further records at hand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Burst {
+    /// Nothing is known of further records.
+    MayEnd,
+    /// The record may wait until the thread submits in the usual way, or asks to send its records.
+    Continues,
 }
 
 /// The streams and lengths that records may have.

@@ -9,18 +9,19 @@
 
 use core::time::Duration;
 
+use super::filling::WORTH_PERMILLE;
 use super::ledger::Ledger;
 use super::marks::{MarkSchedule, is_source};
 use super::options::LeadershipOptions;
 use super::proof::{Clearance, SaveWish, TrialTurns};
 use super::turns::SaveTurns;
-use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
+use crate::limits::CHECKPOINT_OVERDUE_PERMILLE;
 use crate::types::{Index, NodeId, Time};
 use crate::wire::client::SaveProblem;
 use crate::wire::engine::ProofStage;
 
 /// The pause after a checkpoint, in looks at the use of the log. The node needs time to notice the checkpoint, and the
-/// takeover needs time to see the space that it has freed.
+/// takeover needs time to see the space that it has freed. A log that grows fast ends the pause early.
 pub(crate) const CHECKPOINT_PAUSES: u32 = 4;
 
 /// The pause doubles with each failure in a row, at most this many times.
@@ -64,6 +65,8 @@ pub(crate) struct SaveSchedule {
     doublings: u32,
     begun_at: Time,
     next_at: Time,
+    /// The log's written part when the last attempt began, unless that attempt has saved nothing.
+    begun_with_permille: Option<u64>,
     /// No checkpoint for a peer begins before this time, because that peer may not have found the last one yet.
     next_for_peer: Time,
 }
@@ -96,12 +99,17 @@ impl SaveSchedule {
             doublings: 0,
             begun_at: Time(0),
             next_at: Time(0),
+            begun_with_permille: None,
             next_for_peer: Time(0),
         }
     }
 
     /// Returns the attempt that must begin now. Call it repeatedly while no attempt runs.
     pub(super) fn clear(&mut self, now: Time, ledger: &mut Ledger) -> Clearance {
+        let written_permille = ledger.log_growth.written_permille;
+        if self.begun_with_permille.is_some_and(|begun| written_permille >= begun + u64::from(WORTH_PERMILLE)) {
+            self.next_at = self.next_at.min(now);
+        }
         let is_requested = ledger.wants_checkpoint || open_request(ledger).is_some();
         let wish = SaveWish {
             is_wanted: self.is_wanted(now, ledger),
@@ -122,7 +130,7 @@ impl SaveSchedule {
         if !core::mem::replace(&mut self.was_lost, is_lost) && is_lost {
             self.saved.clear();
         }
-        let lacks_room = is_lost || ledger.log_used_permille >= CHECKPOINT_FROM_PERMILLE;
+        let lacks_room = is_lost || ledger.log_growth.lacks_room(ledger.log_used_permille);
         let is_lacking = lacks_room && ledger.read != self.saved && !self.marks.makes_room(ledger);
         let is_asked = now >= self.next_for_peer && is_source(self.node, ledger);
         let request = open_request(ledger);
@@ -152,6 +160,7 @@ impl SaveSchedule {
         self.was_wanted = core::mem::take(&mut ledger.wants_checkpoint);
         self.was_wanted |= core::mem::take(&mut ledger.audit.owes_checkpoint);
         self.begun_at = now;
+        self.begun_with_permille = Some(ledger.log_growth.written_permille);
         ledger.audit.before_save = None;
         ledger.begun_request = open_request(ledger).unwrap_or(0);
     }
@@ -185,6 +194,7 @@ impl SaveSchedule {
         ledger.saves = matches!(end, SaveEnd::Saved | SaveEnd::Overtaken);
         ledger.wants_checkpoint |= self.was_wanted && !ledger.saves;
         self.next_at = now.plus(pause);
+        self.begun_with_permille.take_if(|_| !ledger.saves);
         if ledger.saves {
             self.next_for_peer = now.plus((PEER_PAUSES * self.pause).max(now.since(self.begun_at)));
         }

@@ -72,7 +72,7 @@ fn run_minute(speeds: impl Fn(u64) -> [u64; 2]) -> PacedMinute {
         }
         result.longest_backlog = result.longest_backlog.max(records - spares[0].applied.max(spares[1].applied));
         let mark = SubmitMark { at: time_of(tick), last: stamp(records), records };
-        result.brake.step(Some(mark), &options(), &ledger, &allowance);
+        result.brake.step(Some(mark), 0, &options(), &ledger, &allowance);
     }
     result
 }

@@ -2,7 +2,7 @@
 
 use super::SubmitRefusal;
 use super::bundles::{BundleMemory, Bundler};
-use super::port::{StreamPort, SubmittingThread};
+use super::port::{Burst, StreamPort, SubmittingThread};
 use super::streams::StreamSet;
 use crate::types::{Epoch, ShardId, Stamp, Time, Timestamp};
 
@@ -32,11 +32,18 @@ impl<P: StreamPort> SubmitPath<P> {
         stream: ShardId,
         epoch: Epoch,
         parts: &[&[u8]],
+        burst: Burst,
     ) -> Result<Stamp, SubmitRefusal> {
         match self {
             SubmitPath::Streams(streams) => streams.submit(submitter, stream, epoch, parts),
-            SubmitPath::Bundles(bundler) => bundler.submit(submitter, stream, epoch, parts),
+            SubmitPath::Bundles(bundler) => bundler.submit(submitter, stream, epoch, parts, burst),
         }
+    }
+
+    /// Sends the records that wait for the end of a burst.
+    #[inline]
+    pub(crate) fn end_burst(&self) {
+        self.bundled().inspect(|bundler| bundler.end_burst());
     }
 
     /// Makes the caller the owner of a stream.
@@ -162,11 +169,12 @@ impl<P: StreamPort> SubmitPath<P> {
         }
     }
 
-    /// Whether entries for a shard may wait for their resubmission.
+    /// Whether entries for a shard may wait for their resubmission, or for the end of a burst that the program may have
+    /// forgotten.
     pub(crate) fn has_backlog(&self, shard: usize) -> bool {
         match self {
             SubmitPath::Streams(streams) => streams.has_backlog(shard),
-            SubmitPath::Bundles(bundler) => bundler.is_held(),
+            SubmitPath::Bundles(bundler) => bundler.is_held() || bundler.is_step_owed(),
         }
     }
 

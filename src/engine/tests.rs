@@ -57,6 +57,22 @@ fn pauses_grow_with_failures_and_with_their_duration() {
 }
 
 #[test]
+fn log_that_grows_fast_gets_its_checkpoints_early_and_without_a_pause() {
+    let (mut schedule, mut ledger) = idle_engine();
+    ledger.log_used_permille = 200;
+    assert_eq!(schedule.clear(at(0), &mut ledger), Wait);
+    ledger.log_growth.coming_permille = 400;
+    assert_eq!(schedule.clear(at(0), &mut ledger), Save);
+    schedule.begin(at(0), &mut ledger);
+    schedule.end(at(10), SaveEnd::Saved, &mut ledger);
+    ledger.read[0] = Index(6);
+    for (written_permille, expected) in [(149, Wait), (150, Save)] {
+        ledger.log_growth.written_permille = written_permille;
+        assert_eq!(schedule.clear(at(20), &mut ledger), expected);
+    }
+}
+
+#[test]
 fn idle_engine_saves_once_for_a_lost_checkpoint() {
     let (mut schedule, mut ledger) = idle_engine();
     ledger.advice = SaveAdvice::new(true, 0, Stamp::ZERO);

@@ -192,6 +192,14 @@ pub(super) fn is_in_callback(takeover: usize) -> bool {
     SERVED.get() == takeover
 }
 
+/// Runs a call during which this thread may run callbacks, and afterwards counts as before.
+pub(super) fn with_callbacks<T>(call: impl FnOnce() -> T) -> T {
+    let served = SERVED.get();
+    let result = call();
+    SERVED.set(served);
+    result
+}
+
 /// Runs the callbacks of an engine in C.
 pub(super) struct ForeignEngine {
     callbacks: EngineCallbacks,

@@ -31,6 +31,7 @@ mod request;
 mod standing;
 mod status;
 mod stream;
+mod submit;
 mod takeover;
 mod takeover_error;
 mod takeover_options;
@@ -91,13 +92,17 @@ pub use self::stream::{
     plimsoll_stream_close, plimsoll_stream_connect, plimsoll_stream_open, plimsoll_stream_options_init,
     plimsoll_stream_reattach, plimsoll_stream_stands_at, plimsoll_submit,
 };
+pub use self::submit::{
+    plimsoll_takeover_send_submitted, plimsoll_takeover_submit, plimsoll_takeover_try_submit,
+    plimsoll_takeover_try_submit_more,
+};
 pub use self::takeover::{
     Fate, PLIMSOLL_PARTS_MAX, Part, TakeoverHandle, plimsoll_takeover_applied, plimsoll_takeover_cancel_lead_request,
     plimsoll_takeover_caught_up, plimsoll_takeover_check, plimsoll_takeover_close, plimsoll_takeover_confirm_read,
     plimsoll_takeover_connect, plimsoll_takeover_connect_with, plimsoll_takeover_leader, plimsoll_takeover_leading,
     plimsoll_takeover_open, plimsoll_takeover_open_with, plimsoll_takeover_request_checkpoint,
     plimsoll_takeover_request_lead, plimsoll_takeover_start, plimsoll_takeover_start_with, plimsoll_takeover_stop,
-    plimsoll_takeover_submit, plimsoll_takeover_submit_epoch, plimsoll_takeover_try_submit, plimsoll_takeover_wait,
+    plimsoll_takeover_submit_epoch, plimsoll_takeover_wait, plimsoll_takeover_wait_applying,
     plimsoll_takeover_wait_for_log,
 };
 pub use self::takeover_error::TakeoverCause;
@@ -113,7 +118,8 @@ pub use self::types::{
 pub use self::waker::{WakerHandle, plimsoll_stream_waker, plimsoll_wake, plimsoll_waker_close};
 pub use self::watch::{
     ReadTicket, WatchHandle, plimsoll_takeover_begin_read, plimsoll_takeover_ended, plimsoll_takeover_poll_read,
-    plimsoll_takeover_watch, plimsoll_watch_clear, plimsoll_watch_close, plimsoll_watch_descriptor,
+    plimsoll_takeover_watch, plimsoll_watch_apply, plimsoll_watch_clear, plimsoll_watch_close,
+    plimsoll_watch_descriptor,
 };
 pub use self::writer::{
     WriterHandle, plimsoll_writer_append, plimsoll_writer_close, plimsoll_writer_descriptor,

@@ -1,4 +1,4 @@
-//! An engine's takeover: opening, submitting records, their fate, and stopping.
+//! An engine's takeover: opening, the fate of records, and stopping.
 #![allow(unsafe_code, reason = "exports functions that take C pointers")]
 
 use core::ffi::c_char;
@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::Status;
 use super::barrier::{OutParam, ProcessBound, check_pointer, ffi_call, path, reference, slice};
 use super::call_error::CallError;
-use super::engine::{EngineCallbacks, EngineExtras, ForeignEngine, is_in_callback};
+use super::engine::{EngineCallbacks, EngineExtras, ForeignEngine, is_in_callback, with_callbacks};
 use super::node::NodeHandle;
 use super::takeover_options::{TakeoverOptions, TakeoverTimeouts};
 use super::types::Stamp;
@@ -142,23 +142,36 @@ impl TakeoverHandle {
         core::ptr::from_ref(self).addr()
     }
 
+    #[inline]
+    pub(super) fn try_submit(
+        &self,
+        stream: ShardId,
+        epoch: Epoch,
+        parts: &[&[u8]],
+        has_more: bool,
+    ) -> Result<types::Stamp, CallError> {
+        let submit = if has_more { Takeover::try_submit_more } else { Takeover::try_submit };
+        Ok(submit(&self.takeover, stream, epoch, parts)?)
+    }
+
     /// Submits a record of at most [`PLIMSOLL_PARTS_MAX`] parts. Not inlined, so that a single part pays for no array.
     ///
     /// # Safety
     /// The pointer of each part is null, or points to as many bytes as the part says.
     #[inline(never)]
-    unsafe fn try_submit_parts(
+    pub(super) unsafe fn try_submit_parts(
         &self,
         stream: ShardId,
         epoch: Epoch,
         parts: &[Part],
+        has_more: bool,
     ) -> Result<types::Stamp, CallError> {
         let mut slices: [&[u8]; PLIMSOLL_PARTS_MAX] = Default::default();
         for (bytes, part) in slices.iter_mut().zip(parts) {
             // SAFETY: the caller keeps this function's contract.
             *bytes = unsafe { slice(part.bytes, part.len)? };
         }
-        Ok(self.takeover.try_submit(stream, epoch, &slices[..parts.len()])?)
+        self.try_submit(stream, epoch, &slices[..parts.len()], has_more)
     }
 
     /// Rejects a wait on the thread that would have to end it.
@@ -336,57 +349,6 @@ pub(super) unsafe fn checked_callbacks(
     Ok((callbacks, extras))
 }
 
-/// Copies and submits a record of 1 byte to 64 MiB, and writes its stamp. Stamps follow the order of the submits over
-/// all streams, and a record lives only if all earlier records of its epoch do. So submit a transaction before others
-/// can read its writes. `epoch` is the epoch in which the transaction has begun. PLIMSOLL_NOT_LEADER: the engine does
-/// not lead in it; after start_leading, that is final for the epoch. Waits while the stream's buffer is full.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn plimsoll_takeover_submit(
-    takeover: *const TakeoverHandle,
-    stream: u32,
-    epoch: u32,
-    bytes: *const u8,
-    len: usize,
-    stamp: *mut Stamp,
-) -> Status {
-    ffi_call(|| {
-        // SAFETY: the caller passes valid pointers or null.
-        let (handle, record, mut out) = unsafe { (reference(takeover)?, slice(bytes, len)?, OutParam::new(stamp)?) };
-        out.set(handle.takeover.submit(ShardId(stream), Epoch(epoch), record)?.into());
-        Ok(())
-    })
-}
-
-/// Joins at most PLIMSOLL_PARTS_MAX parts into one record, and submits it like plimsoll_takeover_submit. Does not wait
-/// for room. PLIMSOLL_BUSY: the stream's buffer is full; retry.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn plimsoll_takeover_try_submit(
-    takeover: *const TakeoverHandle,
-    stream: u32,
-    epoch: u32,
-    parts: *const Part,
-    count: usize,
-    stamp: *mut Stamp,
-) -> Status {
-    ffi_call(|| {
-        if count > PLIMSOLL_PARTS_MAX {
-            let what = format!("a record has {count} parts, {PLIMSOLL_PARTS_MAX} are allowed; join some of them");
-            return Err(CallError::with_message(Status::BadArgument, &what));
-        }
-        // SAFETY: the caller passes valid pointers or null.
-        let (handle, parts, mut out) = unsafe { (reference(takeover)?, slice(parts, count)?, OutParam::new(stamp)?) };
-        let stamp = if let [part] = parts {
-            // SAFETY: as above.
-            handle.takeover.try_submit(ShardId(stream), Epoch(epoch), &[unsafe { slice(part.bytes, part.len)? }])?
-        } else {
-            // SAFETY: as above.
-            unsafe { handle.try_submit_parts(ShardId(stream), Epoch(epoch), parts)? }
-        };
-        out.set(stamp.into());
-        Ok(())
-    })
-}
-
 /// Writes the fate of a submitted record. Waits for at most `timeout_us` while it is PLIMSOLL_FATE_PENDING. In a
 /// callback, a timeout other than 0 returns PLIMSOLL_REENTERED. With a timeout of 0, the call takes no lock.
 #[unsafe(no_mangle)]
@@ -406,6 +368,27 @@ pub unsafe extern "C" fn plimsoll_takeover_wait(
             handle.takeover.wait(stamp_of(stamp), Duration::from_micros(timeout_us))
         };
         out.set(fate.into());
+        Ok(())
+    })
+}
+
+/// Waits like plimsoll_takeover_wait, and meanwhile applies the leading engine's safe records on this thread. That
+/// saves a hand-off between threads. The call may run the callbacks apply, apply_batch, store_bookmark, flush and
+/// digest_tables, so the thread must hold no lock that they need. They still run one at a time. In a callback, the call
+/// returns PLIMSOLL_REENTERED.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_takeover_wait_applying(
+    takeover: *const TakeoverHandle,
+    stamp: Stamp,
+    timeout_us: u64,
+    fate: *mut Fate,
+) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes valid pointers or null.
+        let (handle, mut out) = unsafe { (reference(takeover)?, OutParam::new(fate)?) };
+        handle.check_may_wait()?;
+        let timeout = Duration::from_micros(timeout_us);
+        out.set(with_callbacks(|| handle.takeover.wait_applying(stamp_of(stamp), timeout)).into());
         Ok(())
     })
 }

@@ -23,7 +23,7 @@ pub struct TakeoverOptions {
     /// An engine has caught up if it applies all safe records within this time. It then has this time to begin leading.
     /// plimsoll_takeover_leading fails while the node has not answered for this time. Default: 1 s.
     pub patience_ms: u32,
-    /// Time that the thread of the callbacks polls before it sleeps. Default: 20 us.
+    /// Time that the thread of the callbacks polls before it sleeps. Default: 0, or 20 us on a core of its own.
     pub spin_us: u32,
     /// The engine saves no checkpoints. Its node needs log.reclaim = "oldest". The takeover fails if the log drops a
     /// record that the engine lacks.

@@ -6,6 +6,7 @@ use std::os::fd::AsRawFd;
 use super::Status;
 use super::barrier::{OutParam, ProcessBound, ffi_call, reference};
 use super::call_error::CallError;
+use super::engine::with_callbacks;
 use super::takeover::TakeoverHandle;
 use super::types::Stamp;
 use crate::engine::{self, TakeoverWatch};
@@ -71,6 +72,19 @@ pub unsafe extern "C" fn plimsoll_watch_clear(watch: *const WatchHandle) -> Stat
     ffi_call(|| {
         // SAFETY: the caller passes a live handle or null.
         unsafe { reference(watch)? }.watch.clear();
+        Ok(())
+    })
+}
+
+/// Clears the descriptor like plimsoll_watch_clear, and applies the leading engine's safe records on this thread, by
+/// the rules of plimsoll_takeover_wait_applying. The next commit then makes the descriptor readable directly, so call
+/// this whenever the descriptor is readable. Beside a node in another process, the call only clears the descriptor.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn plimsoll_watch_apply(watch: *const WatchHandle) -> Status {
+    ffi_call(|| {
+        // SAFETY: the caller passes a live handle or null.
+        let handle = unsafe { reference(watch)? };
+        with_callbacks(|| handle.watch.apply());
         Ok(())
     })
 }

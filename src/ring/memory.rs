@@ -60,6 +60,8 @@ pub struct RingRegion {
     /// Whether this mapping lacks pages, and no thread has undertaken to add them.
     #[cfg(feature = "client")]
     pub(super) is_sparse: core::sync::atomic::AtomicBool,
+    #[cfg(feature = "client")]
+    pub(super) caller_event: super::caller_event::CallerEvent,
     #[cfg(all(loom, test))]
     shadow: Shadow,
 }
@@ -110,6 +112,8 @@ impl RingRegion {
             release,
             #[cfg(feature = "client")]
             is_sparse: false.into(),
+            #[cfg(feature = "client")]
+            caller_event: Default::default(),
             #[cfg(all(loom, test))]
             shadow: Shadow {
                 half_words: Default::default(),

@@ -28,6 +28,8 @@
 
 #[cfg(feature = "client")]
 pub mod attach;
+#[cfg(feature = "client")]
+mod caller_event;
 #[cfg_attr(not(feature = "client"), allow(dead_code, reason = "no transport is built"))]
 pub(crate) mod doorbell;
 #[cfg(all(test, loom))]

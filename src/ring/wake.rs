@@ -4,6 +4,9 @@
 //! more. The end that publishes a record then checks for the announcement. A fence between the two steps, on both
 //! sides, ensures that at least one end sees the other. A lane that never sleeps says so once, and its engines need no
 //! fence. A thread that waits for several lanes sleeps on the words of all its rings, and any of them wakes it.
+//!
+//! A takeover's apply thread may stay asleep on the word while a *caller*, a thread of the program, takes the next
+//! completion. The word's value then says whom the lane wakes, and each of the two sleeps on a futex bit of its own.
 
 use alloc::sync::Arc;
 use core::sync::atomic::{Ordering, compiler_fence};
@@ -25,6 +28,19 @@ const GONE: u32 = 3;
 pub(crate) const ENGINE_AWAKE: u32 = 0;
 /// The engine's thread sleeps or is about to. This is the value of the futex word to wait on.
 pub const ASLEEP: u32 = 1;
+/// A caller sleeps on the word, with [`CALLER_BIT`].
+#[cfg(feature = "client")]
+pub(crate) const CALLER_ASLEEP: u32 = 3;
+/// A caller in the lane's process sleeps on the eventfd of [`EngineEnd::caller_event`].
+#[cfg(feature = "client")]
+pub(crate) const CALLER_POLLS: u32 = 4;
+/// The lane has woken the caller.
+#[cfg(feature = "client")]
+const CALLER_WOKEN: u32 = 5;
+
+/// The futex bit of a caller.
+#[cfg(feature = "client")]
+pub(crate) const CALLER_BIT: core::num::NonZeroU32 = core::num::NonZeroU32::MIN;
 
 impl LaneEnd {
     /// Announces that the lane never blocks, so that engines need not wake it.
@@ -84,6 +100,15 @@ pub(super) fn take_sleeper(region: &RingRegion) -> Option<&AtomicU32> {
     Some(word)
 }
 
+/// Returns the futex word and its former value, once, if a caller must be woken. Call it after [`take_sleeper`].
+#[cfg(feature = "client")]
+pub(super) fn take_caller(region: &RingRegion) -> Option<(&AtomicU32, u32)> {
+    let word = region.engine_word();
+    let seen = Some(word.load(Ordering::Relaxed)).filter(|seen| matches!(*seen, CALLER_ASLEEP | CALLER_POLLS))?;
+    // A store could undo the return of the word to the apply thread.
+    word.compare_exchange(seen, CALLER_WOKEN, Ordering::Relaxed, Ordering::Relaxed).ok().map(|_| (word, seen))
+}
+
 /// Call this between announcing that a lane or an engine's thread will sleep and the last check of its rings.
 pub fn fence_before_sleep() {
     fence(Ordering::SeqCst);
@@ -140,6 +165,12 @@ impl EngineEnd {
     /// Announces that the engine's thread is awake again.
     pub fn leave_sleep(&self) {
         self.sleep_word().store(ENGINE_AWAKE, Ordering::Relaxed);
+    }
+
+    /// Returns the eventfd for [`CALLER_POLLS`]. Set it before the word gets that value.
+    #[cfg(feature = "client")]
+    pub(crate) fn caller_event(&self) -> &super::caller_event::CallerEvent {
+        &self.region.caller_event
     }
 
     /// Returns a waker for other threads of the engine.

@@ -109,6 +109,17 @@ class Loop {
     int epoll_ = epoll_create1(EPOLL_CLOEXEC);
 };
 
+// An engine that notes whether its records are applied on the thread that has created it.
+class Local : public plimsoll::Engine {
+  public:
+    std::atomic<bool> is_applied_here{false};
+
+    void apply(const plimsoll_safe_record &) override { is_applied_here = std::this_thread::get_id() == thread_; }
+
+  private:
+    std::thread::id thread_ = std::this_thread::get_id();
+};
+
 // An engine without `apply_batch`. Only its own records block it or fail it, because the next takeover replays them.
 class Counter : public plimsoll::Engine {
   public:
@@ -165,6 +176,28 @@ class ParallelRows : public plimsoll::Engine {
 
     plimsoll_stamp last_{};
 };
+
+void loop_and_waiting_thread_apply_their_own_records(const plimsoll::Node &node) {
+    Local engine;
+    Loop loop(node);
+    loop.takeover.start(engine);
+    const uint32_t epoch = loop.await_lead();
+    plimsoll_stamp stamp{};
+    while (!engine.is_applied_here) {
+        CHECK(loop.takeover.try_submit_more(0, epoch, {"first"}, stamp) == PLIMSOLL_OK);
+        CHECK(loop.takeover.try_submit_more(0, epoch, {"sec", "ond"}, stamp) == PLIMSOLL_OK);
+        loop.takeover.send_submitted();
+        await([&] {
+            loop.watch.apply();
+            return loop.takeover.fate(stamp) == PLIMSOLL_FATE_SAFE;
+        });
+    }
+    // A thread that has run callbacks may wait again.
+    for (engine.is_applied_here = false; !engine.is_applied_here;) {
+        CHECK(loop.takeover.wait_applying(loop.submit(0, epoch, "record")) == PLIMSOLL_FATE_SAFE);
+    }
+    CHECK(loop.takeover.wait(loop.submit(0, epoch, "last")) == PLIMSOLL_FATE_SAFE);
+}
 
 void null_pointers_are_rejected(const plimsoll::Node &node) {
     const Loop loop(node);
@@ -450,6 +483,7 @@ int main(int argc, char **argv) try {
         const plimsoll::Node node(argv[2]);
         null_pointers_are_rejected(node);
         loop_commits_and_reads(node);
+        loop_and_waiting_thread_apply_their_own_records(node);
         if (std::string_view(argv[1]) == "true") {
             bundled_records_need_no_allocation(node, Counter());
             bundled_records_need_no_allocation(node, BatchCounter());

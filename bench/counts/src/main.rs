@@ -33,15 +33,19 @@ const FUNCTIONS_SHOWN: usize = 40;
 struct Load {
     name: &'static str,
     has_bundles: bool,
+    /// Whether the event loop applies the records, and says that more submits follow.
+    applies: bool,
     /// The transactions that are submitted together in a round.
     transactions: usize,
 }
 
-const LOADS: [Load; 4] = [
-    Load { name: "bundles-1", has_bundles: true, transactions: 1 },
-    Load { name: "bundles-256", has_bundles: true, transactions: 256 },
-    Load { name: "streams-1", has_bundles: false, transactions: 1 },
-    Load { name: "streams-256", has_bundles: false, transactions: 256 },
+const LOADS: [Load; 6] = [
+    Load { name: "applying-1", has_bundles: true, applies: true, transactions: 1 },
+    Load { name: "applying-256", has_bundles: true, applies: true, transactions: 256 },
+    Load { name: "bundles-1", has_bundles: true, applies: false, transactions: 1 },
+    Load { name: "bundles-256", has_bundles: true, applies: false, transactions: 256 },
+    Load { name: "streams-1", has_bundles: false, applies: false, transactions: 1 },
+    Load { name: "streams-256", has_bundles: false, applies: false, transactions: 256 },
 ];
 
 fn main() -> ExitCode {
@@ -102,11 +106,12 @@ impl Load {
 
     /// Runs the load in this process, which Callgrind watches.
     fn step(&self) -> Result<(), String> {
-        let mut rack = Rack::start(self.has_bundles)?;
+        let mut rack = Rack::start(self.has_bundles, self.applies)?;
+        let mut earlier = plimsoll::types::Stamp::ZERO;
         for round in 0..WARM_UP_ROUNDS + BLOCKS * BLOCK_ROUNDS {
             rack.block = round.checked_sub(WARM_UP_ROUNDS).map(|counted| counted / BLOCK_ROUNDS);
             let last = rack.submit(self.transactions)?;
-            rack.finish(last)?;
+            rack.finish(std::mem::replace(&mut earlier, last))?;
         }
         Ok(())
     }

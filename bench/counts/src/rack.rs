@@ -50,6 +50,8 @@ struct SteppedNode {
 pub(crate) struct Rack {
     nodes: Vec<SteppedNode>,
     watch: TakeoverWatch,
+    /// Whether the event loop applies the records, and says that more submits follow.
+    applies: bool,
     /// `None` while the rack starts. Only then do the timeouts of threads pass.
     epoch: Option<Epoch>,
     /// The transactions that are not safe yet.
@@ -60,7 +62,7 @@ pub(crate) struct Rack {
 
 impl Rack {
     /// Builds a rack, and runs it until its first engine leads.
-    pub(crate) fn start(has_bundles: bool) -> Result<Rack, String> {
+    pub(crate) fn start(has_bundles: bool, applies: bool) -> Result<Rack, String> {
         plimsoll::client::ring::replace_sleep(threads::sleep);
         let mut nodes = Vec::new();
         for (id, (lane, attach_point)) in NODES.into_iter().zip(lanes::build(has_bundles)?) {
@@ -69,13 +71,12 @@ impl Rack {
             options.may_lead = id == NODES[0];
             options.patience = NEVER;
             options.timeout = NEVER;
-            options.spin = Duration::ZERO;
             let takeover = Takeover::new(options).map_err(|error| error.to_string())?;
             let threads = threads::adopt(|| takeover.start(EmptyEngine).map_err(|error| error.to_string()))?;
             nodes.push(SteppedNode { lane, takeover, threads });
         }
         let watch = nodes[0].takeover.watch().map_err(|error| error.to_string())?;
-        let mut rack = Rack { nodes, watch, epoch: None, pending: VecDeque::with_capacity(4096), block: None };
+        let mut rack = Rack { nodes, watch, applies, epoch: None, pending: VecDeque::with_capacity(4096), block: None };
         rack.run_until("a leading engine", |rack| rack.nodes[0].takeover.leading().is_some())?;
         rack.rest()?;
         rack.epoch = rack.nodes[0].takeover.leading();
@@ -87,20 +88,22 @@ impl Rack {
         let epoch = self.epoch.ok_or("the engine has lost the lead")?;
         let transaction = [0x5a; TRANSACTION_BYTES];
         let takeover = &self.nodes[0].takeover;
+        let submit = if self.applies { Takeover::try_submit_more } else { Takeover::try_submit };
         step(step_name(self.block, "leader", "submit"), || {
             for _ in 0..count {
-                let submitted = takeover.try_submit(ShardId(0), epoch, &[std::hint::black_box(&transaction)]);
+                let submitted = submit(takeover, ShardId(0), epoch, &[std::hint::black_box(&transaction)]);
                 self.pending.push_back(submitted.map_err(|refusal| format!("a submit was refused: {refusal}"))?);
             }
+            takeover.send_submitted();
             Ok(true)
         })?;
         self.pending.back().copied().ok_or_else(|| "nothing was submitted".to_owned())
     }
 
-    /// Runs until the event loop has seen that all transactions are safe, all engines have applied up to `last`, and
-    /// the rack is at rest.
-    pub(crate) fn finish(&mut self, last: Stamp) -> Result<(), String> {
-        let have_applied = |rack: &Rack| rack.nodes.iter().all(|node| node.takeover.applied() >= last);
+    /// Runs until the event loop has seen that all transactions are safe, all engines have applied up to `earlier`,
+    /// and the rack is at rest. Followers learn of the last commit only with the next transactions.
+    pub(crate) fn finish(&mut self, earlier: Stamp) -> Result<(), String> {
+        let have_applied = |rack: &Rack| rack.nodes.iter().all(|node| node.takeover.applied() >= earlier);
         self.run_until("applied transactions", |rack| rack.pending.is_empty() && have_applied(rack))?;
         self.rest()
     }
@@ -155,7 +158,11 @@ impl Rack {
         if ready.map_err(|error| format!("cannot poll the takeover's descriptor: {error}"))? == 0 {
             return Ok(false);
         }
-        self.watch.clear();
+        if self.applies {
+            self.watch.apply()
+        } else {
+            self.watch.clear()
+        }
         while let Some(stamp) = self.pending.front() {
             match self.nodes[0].takeover.fate(*stamp) {
                 SubmitFate::Safe => drop(self.pending.pop_front()),

@@ -90,8 +90,10 @@ enum SystemName {
     BundlesSubmit,
     /// The takeover with bundles: a thread for each client, which owns a stream
     BundlesOwned,
-    /// The takeover with bundles: one event loop
+    /// The takeover with bundles: one event loop, which applies the records itself
     BundlesLoop,
+    /// The same event loop, with empty checkpoints and a log that keeps all later records
+    BundlesLaps,
     /// The takeover without bundles: a thread and a stream for each client, through `submit`
     StreamsSubmit,
     /// The takeover without bundles: a thread for each client, which owns a stream
@@ -106,7 +108,7 @@ enum SystemName {
     Dragonboat,
     /// NuRaft with one event loop. NURAFT_PREFIX names the directory in which it is installed [default: /usr/local]
     Nuraft,
-    /// The second of three durable writes, without any system. The part `tails` adds it
+    /// The second of three durable writes, without any system. Each workload that it can make adds it
     #[value(skip)]
     Disk,
 }
@@ -118,9 +120,9 @@ impl SystemName {
 
     /// Whether the system's clients can make this load.
     fn can_run(self, workload: &Workload) -> bool {
-        use SystemName::{BundlesLoop, Disk, Dragonboat, Nuraft, StreamsLoop};
+        use SystemName::{BundlesLaps, BundlesLoop, Disk, Dragonboat, Nuraft, StreamsLoop};
         match workload.rate {
-            Some(_) => matches!(self, BundlesLoop | StreamsLoop | Dragonboat | Nuraft | Disk),
+            Some(_) => matches!(self, BundlesLoop | BundlesLaps | StreamsLoop | Dragonboat | Nuraft | Disk),
             None => self != Disk || workload.clients == 1 && workload.outstanding == 1,
         }
     }
@@ -200,6 +202,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
     let mut systems = systems(arguments)?;
     let scratch = TempDir::new_in(&parent_directory(arguments)?)?;
     let mut results = Results::default();
+    if arguments.has_part(Part::Workloads) || arguments.has_part(Part::Tails) {
+        systems.extend(disk().inspect_err(|error| eprintln!("skipped: {error}")));
+    }
     if arguments.has_part(Part::Workloads) {
         let workloads = if arguments.workloads.is_empty() { &WORKLOADS[..] } else { &arguments.workloads };
         for &workload in workloads {
@@ -207,7 +212,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), String> {
         }
     }
     if arguments.has_part(Part::Tails) {
-        systems.extend(disk().inspect_err(|error| eprintln!("skipped: {error}")));
         let workloads = if arguments.tails.is_empty() { &TAIL_WORKLOADS[..] } else { &arguments.tails };
         for &workload in workloads {
             let mut tails = on_one_core(|| measure(arguments, &systems, workload, scratch.path()))??;
@@ -231,7 +235,7 @@ fn measure(
     scratch: &Path,
 ) -> Result<WorkloadRuns, String> {
     let (systems, unable): (Vec<_>, Vec<_>) = systems.iter().partition(|system| system.name.can_run(&workload));
-    for system in unable {
+    for system in unable.into_iter().filter(|system| system.name != SystemName::Disk) {
         eprintln!("skipped: {} cannot make the load {workload}", system.name);
     }
     let unmeasured = systems.iter().map(|system| SystemRuns { name: system.name, rounds: vec![], floors: vec![] });

@@ -48,9 +48,10 @@ pub(super) fn measure(
 fn flags(system: SystemName, clients: u32) -> String {
     match system {
         SystemName::PlimsollRings => "--rings".to_owned(),
-        SystemName::BundlesSubmit => format!("--takeover --bundles {clients}"),
+        SystemName::BundlesSubmit => format!("--takeover --bundles {clients} --applies"),
         SystemName::BundlesOwned => format!("--takeover --bundles {clients} --owned"),
-        SystemName::BundlesLoop => "--takeover --bundles 1 --event-loop".to_owned(),
+        SystemName::BundlesLoop => "--takeover --bundles 1 --event-loop --applies".to_owned(),
+        SystemName::BundlesLaps => "--takeover --bundles 1 --event-loop --applies --checkpoints".to_owned(),
         SystemName::StreamsSubmit => format!("--takeover --shards {clients}"),
         SystemName::StreamsOwned => format!("--takeover --shards {clients} --owned"),
         SystemName::StreamsShared => "--takeover".to_owned(),

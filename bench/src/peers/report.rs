@@ -23,6 +23,7 @@ fn baselines(system: SystemName) -> &'static [SystemName] {
         BundlesSubmit => &[Dragonboat, Nuraft, PlimsollRings, StreamsSubmit],
         BundlesOwned => &[Dragonboat, Nuraft, PlimsollRings, StreamsOwned],
         BundlesLoop => &[Dragonboat, Nuraft, PlimsollRings, StreamsLoop, Disk],
+        BundlesLaps => &[Nuraft, BundlesLoop],
         StreamsSubmit | StreamsOwned | StreamsShared | StreamsLoop => &[Dragonboat, Nuraft, PlimsollRings],
         Etcd | Dragonboat | Nuraft | Disk => &[],
     }

@@ -25,7 +25,7 @@ const UNFINISHED: &str = "unfinished";
 /// An empty file in a work directory. A directory that was deleted, and created again as a parent of a file, lacks it.
 const CLAIM: &str = "claim";
 
-/// An empty file in a work directory. It becomes the next note of the window, because a full disk may refuse a new file.
+/// An empty file in a work directory. It becomes the window's next note, because a full disk may refuse a new file.
 const SPARE: &str = "spare";
 
 /// The reason why a run cannot write.

@@ -50,7 +50,7 @@ impl Attachment {
         SealerSleep { ring: self.end.waker() }
     }
 
-    /// Wakes the sealer, because the ring is about to be replaced or dropped.
+    /// Wakes the sealer: for a burst, or because the ring is about to be replaced or dropped.
     pub(crate) fn wake_sealer(&self) {
         self.end.leave_sleep();
         let _ = futex::wake(self.end.sleep_word(), futex::Flags::empty(), 1);

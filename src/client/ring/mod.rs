@@ -30,6 +30,7 @@ mod attach;
 pub(crate) mod bundles;
 mod gateway;
 pub(crate) mod group;
+pub(crate) mod handoff;
 mod outstanding;
 mod relay;
 mod replica;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::Attachment;
+use super::handoff::{Listener, SharedWord};
 use super::wait::{self, ThreadWaker, WaitResult, WakeSignal};
 use crate::checkpoint::{Checkpoint, CheckpointAuthor, CheckpointStore, CheckpointWriter, Manifest, TablesMark};
 use crate::client::RequestId;
@@ -433,6 +434,16 @@ impl Replica {
             self.follows_watermark = is_wanted;
         }
         (is_wanted && self.follows_watermark).then_some(self.node_watermark)
+    }
+
+    /// Lets the next reply in the first ring wake this listener. Returns false if there is something to poll already.
+    pub(crate) fn listen(&mut self, listener: Listener<'_>) -> bool {
+        self.send_reads();
+        self.rings[0].listen(listener) && !self.is_ready()
+    }
+
+    pub(crate) fn shared_word(&self) -> SharedWord {
+        self.rings[0].shared_word()
     }
 
     /// Reads on at `first` in a shard that is no stream.

@@ -4,6 +4,7 @@
 //! with several rings sleeps on all of them at once (`futex_waitv`). Before Linux 5.16 it sleeps on the first ring, and
 //! each further ring has a [`WakeRelay`].
 
+use core::num::NonZeroU32;
 use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -59,6 +60,8 @@ pub(super) struct WakeSignal(Arc<WakeState>);
 #[derive(Debug, Default)]
 struct WakeState {
     is_woken: AtomicBool,
+    /// Whether the thread sleeps [beside a caller](super::handoff), so that the word does not show its sleep.
+    is_aside: AtomicBool,
     /// The ring on whose word the thread sleeps; any one of several rings. Changes on reattachment.
     ring: Mutex<Option<EngineWaker>>,
     /// The relays of the further rings, in their order. Empty while `futex_waitv` works.
@@ -76,10 +79,24 @@ impl ThreadWaker {
             return;
         }
         let ring = self.0.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(word) = ring.as_ref().and_then(EngineWaker::take_sleeper) {
+        let Some(ring) = ring.as_ref() else { return };
+        let sleeper = ring.take_sleeper();
+        if self.0.is_aside.load(Ordering::Relaxed) {
+            wake_all(ring.word());
+        } else if let Some(word) = sleeper {
             // Not `PRIVATE`: the thread sleeps as if the lane were in another process.
             let _ = futex::wake(word, futex::Flags::empty(), 1);
         }
+    }
+
+    /// Runs `sleep` unless the thread was woken. [`ThreadWaker::wake`] then wakes all threads on the ring's word.
+    pub(super) fn sleep_aside(&self, sleep: impl FnOnce()) {
+        self.0.is_aside.store(true, Ordering::Relaxed);
+        wake::fence_before_sleep();
+        if !self.0.is_woken.load(Ordering::Relaxed) {
+            sleep();
+        }
+        self.0.is_aside.store(false, Ordering::Relaxed);
     }
 }
 
@@ -212,6 +229,21 @@ pub(super) fn sleep_on_word(word: &AtomicU32, value: u32, timeout: Option<Durati
     }
     // Not `PRIVATE`: the lane may be in another process.
     let _ = futex::wait(word, futex::Flags::empty(), value, timeout.map(timespec).as_ref());
+}
+
+/// Like [`sleep_on_word`], but a wake-up for other futex bits passes the thread by.
+pub(super) fn sleep_on_bits(word: &AtomicU32, value: u32, bits: NonZeroU32, timeout: Duration) {
+    if let Some(sleep) = REPLACED_SLEEP.get() {
+        return sleep(word, Some(timeout));
+    }
+    let until = clock_gettime(ClockId::Monotonic).checked_add(timespec(timeout));
+    let _ = futex::wait_bitset(word, futex::Flags::empty(), value, until.as_ref(), bits);
+}
+
+/// Wakes all threads on a ring's futex word, and keeps others from falling asleep there.
+pub(super) fn wake_all(word: &AtomicU32) {
+    word.store(wake::ENGINE_AWAKE, Ordering::Relaxed);
+    let _ = futex::wake(word, futex::Flags::empty(), i32::MAX as u32);
 }
 
 /// Lets all threads of this process call `sleep` with a futex word and a timeout, instead of sleeping on one ring. Only

@@ -7,8 +7,12 @@
 //! under one lock: it processes outcomes, seals the open bundle if that is due, and sends the sealed bundles. These
 //! threads take a step:
 //! - A submit whose transaction is the first of its bundle, makes it due or full, or makes a sealed bundle whole.
-//! - The *sealer*, which the node wakes with an outcome while transactions wait for one. It never calls the engine.
+//! - The *sealer*, which the node wakes with an outcome while transactions wait for one, and a submit at the beginning
+//!   of a burst. It never calls the engine.
 //! - The applier when it takes committed bundles, and the leadership when it resubmits rejected bundles.
+//!
+//! A submit that says that more follows *owes* its step. The next usual submit takes it, or a wait, or the leadership's
+//! tick.
 
 // gather.rs  the open bundle, and the memory that threads write at once
 // pace.rs    when the open bundle leaves
@@ -49,7 +53,7 @@ pub(crate) use self::quotas::StreamLimit;
 use self::quotas::StreamQuotas;
 use self::sync::{AtomicBool, AtomicU64, Mutex};
 use super::SubmitRefusal;
-use super::port::{CLAIM, RecordLimits, StreamPort, SubmittingThread};
+use super::port::{Burst, CLAIM, RecordLimits, StreamPort, SubmittingThread};
 use crate::log::bundle::{BundleHead, BundleShape, packed_bytes};
 use crate::types::{Epoch, Index, ShardId, Stamp, Timestamp};
 
@@ -99,6 +103,16 @@ struct StepHints {
     sealed: AtomicU64,
     /// Whether new transactions wait until rejected bundles are sent again.
     is_held: AtomicBool,
+    /// Whether a submit has left its step to a later call.
+    is_owed: AtomicBool,
+}
+
+/// The thread that takes a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StepCause {
+    /// A submit, which further submits may follow.
+    Submit,
+    Other,
 }
 
 /// The state that a step changes.
@@ -162,8 +176,12 @@ impl<P: StreamPort> Bundler<P> {
             sealed: None,
             is_open: false,
         };
-        let hints =
-            StepHints { leaves_at: AtomicU64::new(0), sealed: AtomicU64::new(0), is_held: AtomicBool::new(false) };
+        let hints = StepHints {
+            leaves_at: AtomicU64::new(0),
+            sealed: AtomicU64::new(0),
+            is_held: AtomicBool::new(false),
+            is_owed: AtomicBool::new(false),
+        };
         Bundler {
             options,
             quotas: StreamQuotas::new(options.records.streams),
@@ -181,10 +199,11 @@ impl<P: StreamPort> Bundler<P> {
         stream: ShardId,
         epoch: Epoch,
         parts: &[&[u8]],
+        burst: Burst,
     ) -> Result<Stamp, SubmitRefusal> {
         let len_bytes = parts.iter().map(|part| part.len()).sum();
         self.admit(submitter, stream, epoch, len_bytes)?;
-        self.submit_admitted(stream, epoch, parts, len_bytes)
+        self.submit_admitted(stream, epoch, parts, len_bytes, burst)
     }
 
     /// Checks that the stream accepts a transaction of this length now.
@@ -236,13 +255,14 @@ impl<P: StreamPort> Bundler<P> {
         epoch: Epoch,
         parts: &[&[u8]],
         len_bytes: usize,
+        burst: Burst,
     ) -> Result<Stamp, SubmitRefusal> {
         if self.travels_alone(len_bytes) {
             return self.copy_alone(stream, epoch, parts, len_bytes);
         }
         let transaction = self.stamp(stream, epoch, len_bytes)?;
         let stamp = transaction.stamp();
-        self.write(transaction, parts);
+        self.write(transaction, parts, burst);
         Ok(stamp)
     }
 
@@ -275,7 +295,10 @@ impl<P: StreamPort> Bundler<P> {
                 match self.gathering.claim(epoch, len_bytes) {
                     Ok((place, _)) => return Ok(place),
                     Err(NoPlace::Closed) => return Err(SubmitRefusal::NotLeading),
-                    Err(NoPlace::Full) => self.begin_next_bundle(sender),
+                    Err(NoPlace::Full) => {
+                        self.begin_next_bundle(sender);
+                        self.step(sender);
+                    }
                 }
             }
         })
@@ -283,19 +306,38 @@ impl<P: StreamPort> Bundler<P> {
 
     /// Copies a stamped transaction into its bundle.
     #[inline]
-    pub(crate) fn write(&self, transaction: StampedTransaction, parts: &[&[u8]]) {
+    pub(crate) fn write(&self, transaction: StampedTransaction, parts: &[&[u8]], burst: Burst) {
         let StampedTransaction { place, stream, needs_step } = transaction;
         let timestamp = place.stamp.timestamp;
         let has_completed = place.write(stream, parts);
-        if needs_step || has_completed || timestamp.0 == self.hints.leaves_at.load(Ordering::Relaxed) {
-            self.take_step();
+        let is_due = needs_step || timestamp.0 == self.hints.leaves_at.load(Ordering::Relaxed);
+        match burst {
+            _ if has_completed => self.take_step(StepCause::Other),
+            Burst::Continues if is_due => self.hints.is_owed.store(true, Ordering::Release),
+            Burst::Continues => {}
+            Burst::MayEnd if self.is_step_owed() => self.take_step(StepCause::Other),
+            Burst::MayEnd if is_due => self.take_step(StepCause::Submit),
+            Burst::MayEnd => {}
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_step_owed(&self) -> bool {
+        self.hints.is_owed.load(Ordering::Relaxed)
+    }
+
+    /// Takes the step that a submit has left to a later call, if there is one.
+    #[inline]
+    pub(crate) fn end_burst(&self) {
+        if self.is_step_owed() {
+            self.take_step(StepCause::Other);
         }
     }
 
     #[inline(never)]
-    fn take_step(&self) {
+    fn take_step(&self, cause: StepCause) {
         self.expect_step();
-        self.locked(|sender| self.step(sender));
+        self.locked(|sender| self.step_for(cause, sender));
     }
 
     #[inline(never)]
@@ -366,7 +408,7 @@ impl<P: StreamPort> Bundler<P> {
             }
         }
         let bytes = room.as_ref().expect("the room was reserved").bytes(len_bytes);
-        self.submit_admitted(stream, epoch, &[bytes], len_bytes)
+        self.submit_admitted(stream, epoch, &[bytes], len_bytes, Burst::MayEnd)
     }
 }
 
@@ -382,9 +424,17 @@ impl<P: StreamPort> Bundler<P> {
         prefetch_for_write(&self.sender);
     }
 
+    fn step(&self, sender: &mut BundleSender<P>) {
+        self.step_for(StepCause::Other, sender);
+    }
+
     /// Processes outcomes, seals the open bundle if it is due, and sends what is sealed. Afterwards the sealer is woken
     /// by the next outcome if anything waits for that.
-    fn step(&self, sender: &mut BundleSender<P>) {
+    fn step_for(&self, cause: StepCause, sender: &mut BundleSender<P>) {
+        if self.is_step_owed() {
+            // The swap makes the owing submit's transaction visible.
+            self.hints.is_owed.swap(false, Ordering::Acquire);
+        }
         loop {
             let committed = sender.queue.poll(&mut sender.port, &self.quotas);
             if sender.queue.is_broken() {
@@ -396,14 +446,24 @@ impl<P: StreamPort> Bundler<P> {
                 sender.pace.on_commit(committed, stamped);
             }
             let mut leaves_at = sender.pace.leaves_at(sender.queue.in_flight(), sealed);
+            let mut has_burst = false;
             if leaves_at.is_some_and(|leaves_at| leaves_at <= stamped) {
-                self.begin_next_bundle(sender);
-                leaves_at = None;
+                leaves_at = sender.pace.begin_burst(stamped).filter(|_| cause == StepCause::Submit);
+                has_burst = leaves_at.is_some();
+                if !has_burst {
+                    self.begin_next_bundle(sender);
+                }
             }
-            debug_assert!(stamped == sealed || sender.queue.in_flight() > 0, "transactions wait for no commit");
+            debug_assert!(
+                stamped == sealed || sender.queue.in_flight() > 0 || has_burst,
+                "transactions wait for no commit"
+            );
             self.hints.set_leaves_at(leaves_at.unwrap_or_default());
             sender.queue.send(&mut sender.port);
             self.hints.set_held(sender.queue.is_held());
+            if has_burst {
+                return sender.port.wake_sealer();
+            }
             let is_waiting = self.gathering.waiting() > 0 || sender.queue.has_unsent();
             if !sender.port.wake_sealer_for_outcome(is_waiting && !sender.queue.is_held()) {
                 return;

@@ -5,11 +5,16 @@
 //! - Clients that wait for their answers return in a burst after each commit. The first transactions of the burst
 //!   would leave alone, and all others would wait for a whole commit. So a bundle also leaves when as many transactions
 //!   are uncommitted as at the busiest of the last commits: no further transaction is expected then.
+//! - After a commit of many transactions, as many are expected in a burst. Its first submit wakes the sealer instead of
+//!   sending. The bundle leaves with the burst's last transaction, or when the sealer runs, whichever is first.
 
 use crate::types::Timestamp;
 
 /// The number of commits in each of the two periods for which a peak counts.
 const COMMITS_PER_PERIOD: u32 = 8;
+
+/// The fewest transactions in a commit after which a burst is expected.
+const BURST_MIN: u64 = 4;
 
 /// The limits of a [`BundlePace`].
 #[derive(Clone, Copy, Debug)]
@@ -30,13 +35,15 @@ pub(super) struct BundlePace {
     peak: u64,
     earlier_peak: u64,
     commits: u32,
+    /// The timestamp with which the expected burst ends, until that burst begins.
+    burst_end: Option<Timestamp>,
 }
 
 impl BundlePace {
     /// Begins a tenure whose transactions follow this timestamp.
     pub(super) fn new(options: PaceOptions, committed: Timestamp) -> BundlePace {
         assert!(options.few > 0, "a lone transaction leaves at once");
-        BundlePace { options, committed, peak: 0, earlier_peak: 0, commits: 0 }
+        BundlePace { options, committed, peak: 0, earlier_peak: 0, commits: 0, burst_end: None }
     }
 
     /// Notes that the transactions up to `committed` have committed, when those up to `stamped` were submitted.
@@ -47,7 +54,13 @@ impl BundlePace {
         }
         self.commits += 1;
         self.peak = self.peak.max(stamped.0 - self.committed.0);
-        self.committed = committed;
+        let answered = committed.0 - core::mem::replace(&mut self.committed, committed).0;
+        self.burst_end = (answered >= BURST_MIN).then_some(Timestamp(stamped.0 + answered));
+    }
+
+    /// Returns the end of the burst that has begun with the transactions up to `stamped`, unless it is complete.
+    pub(super) fn begin_burst(&mut self, stamped: Timestamp) -> Option<Timestamp> {
+        self.burst_end.take().filter(|end| *end > stamped)
     }
 
     /// Returns the timestamp with which the open bundle leaves, if there is such a timestamp. `sealed` is the last

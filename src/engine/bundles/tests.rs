@@ -24,6 +24,7 @@ struct ModelPort {
     committed: usize,
     reported: usize,
     wakes_sealer: bool,
+    is_sealer_woken: bool,
 }
 
 impl StreamPort for ModelPort {
@@ -47,6 +48,10 @@ impl StreamPort for ModelPort {
     fn wake_sealer_for_outcome(&mut self, is_wanted: bool) -> bool {
         self.wakes_sealer = is_wanted;
         false
+    }
+
+    fn wake_sealer(&mut self) {
+        self.is_sealer_woken = true;
     }
 
     fn has_ended(&self) -> bool {
@@ -84,7 +89,12 @@ fn model(test: impl Fn() + Send + Sync + 'static) {
 }
 
 fn submit(bundler: &Bundler<ModelPort>, bytes: &[u8]) -> Option<(Stamp, Vec<u8>)> {
-    let submitted = bundler.submit(SubmittingThread::AnyThread, ShardId(u32::from(bytes[0] % 2)), EPOCH, &[bytes]);
+    submit_in(bundler, bytes, Burst::MayEnd)
+}
+
+fn submit_in(bundler: &Bundler<ModelPort>, bytes: &[u8], burst: Burst) -> Option<(Stamp, Vec<u8>)> {
+    let submitted =
+        bundler.submit(SubmittingThread::AnyThread, ShardId(u32::from(bytes[0] % 2)), EPOCH, &[bytes], burst);
     submitted.ok().map(|stamp| (stamp, bytes.to_vec()))
 }
 
@@ -96,8 +106,12 @@ fn spawn_submit(
     thread::spawn(move || submit(&bundler, bytes))
 }
 
-/// Commits the bundles that were sent, and runs the sealer if that wakes it. Returns whether there was a bundle.
+/// Runs the sealer if a submit has woken it. Then commits the bundles that were sent, and runs the sealer if that wakes
+/// it. Returns whether there was a bundle.
 fn commit(bundler: &Bundler<ModelPort>) -> bool {
+    if bundler.with_port(|port| core::mem::take(&mut port.is_sealer_woken)) {
+        bundler.step_as_sealer(|_| ());
+    }
     let (has_committed, wakes_sealer) = bundler.with_port(|port| {
         let has_committed = core::mem::replace(&mut port.committed, port.sent.len()) < port.sent.len();
         (has_committed, has_committed && core::mem::take(&mut port.wakes_sealer))
@@ -126,6 +140,55 @@ fn no_transaction_waits_for_a_commit_that_has_passed() {
         commit(&bundler);
         let others = threads.map(|thread| Some(thread.join().unwrap().unwrap()));
         assert_sent(&bundler, others.into_iter().chain([first]));
+    });
+}
+
+fn counts(bundler: &Bundler<ModelPort>) -> Vec<usize> {
+    bundler.with_port(|port| port.sent.iter().map(Vec::len).collect())
+}
+
+/// Commits a burst of four transactions, so that the next burst is expected.
+fn commit_burst(bundler: &Bundler<ModelPort>) -> [Option<(Stamp, Vec<u8>)>; 4] {
+    let first = [b"1", b"2", b"3"].map(|bytes| submit_in(bundler, bytes, Burst::Continues));
+    assert!(counts(bundler).is_empty());
+    let last = submit(bundler, b"4");
+    commit(bundler);
+    bundler.take_step(StepCause::Other);
+    let [one, two, three] = first;
+    [one, two, three, last]
+}
+
+#[test]
+fn burst_leaves_as_one_bundle_and_so_does_the_next_without_a_word() {
+    model(|| {
+        let bundler = bundler();
+        commit_burst(&bundler);
+        for bytes in [b"5", b"6", b"7", b"8"] {
+            submit(&bundler, bytes);
+        }
+        assert_eq!(counts(&bundler), [4, 4]);
+    });
+}
+
+#[test]
+fn burst_that_is_shorter_than_expected_waits_for_no_timer() {
+    model(|| {
+        let bundler = bundler();
+        let early = commit_burst(&bundler);
+        let threads = [spawn_submit(&bundler, b"a"), spawn_submit(&bundler, b"b")];
+        commit(&bundler);
+        assert_sent(&bundler, early.into_iter().chain(threads.map(|thread| thread.join().unwrap())));
+    });
+}
+
+#[test]
+fn end_of_a_burst_sends_the_transactions_of_other_threads_too() {
+    model(|| {
+        let bundler = bundler();
+        let other = spawn_submit(&bundler, b"a");
+        let own = [b"1", b"2"].map(|bytes| submit_in(&bundler, bytes, Burst::Continues));
+        bundler.end_burst();
+        assert_sent(&bundler, own.into_iter().chain([other.join().unwrap()]));
     });
 }
 
@@ -160,10 +223,11 @@ fn late_thread_of_an_ended_tenure_disturbs_no_later_tenure() {
         let bundler = bundler();
         let late = spawn_submit(&bundler, b"late");
         bundler.open(EPOCH.next());
-        let stamp = bundler.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH.next(), &[b"next"]).unwrap();
+        let stamp =
+            bundler.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH.next(), &[b"next"], Burst::MayEnd).unwrap();
         late.join().unwrap();
         while commit(&bundler) {}
-        bundler.take_step();
+        bundler.take_step(StepCause::Other);
         assert_eq!(stamp, Stamp::new(EPOCH.next(), Timestamp(CLAIM.0 + 1)));
         assert_eq!(bundler.with_port(|port| port.sent.pop()), Some(vec![(stamp, b"next".to_vec())]));
         let is_free = bundler.quotas.of(ShardId(0)).has_room(usize::MAX / 2, bundler.options.shared_limit);
@@ -184,10 +248,10 @@ fn transaction_that_is_never_written_counts_as_a_hung_submit() {
         assert!(!gets_stuck(&path));
         let hanging = bundler.stamp(ShardId(0), EPOCH, 8).unwrap();
         for _ in 0..later {
-            path.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH, &[b"8 bytes."]).unwrap();
+            path.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH, &[b"8 bytes."], Burst::MayEnd).unwrap();
         }
         assert!(gets_stuck(&path), "{later}");
-        bundler.write(hanging, &[b"8 bytes."]);
+        bundler.write(hanging, &[b"8 bytes."], Burst::MayEnd);
         assert!(!gets_stuck(&path), "only the node is slow");
     }
 }

@@ -41,6 +41,8 @@ impl StreamPort for NoPort {
 
     fn poll(&mut self, _: impl FnMut(u64, Outcome)) {}
 
+    fn wake_sealer(&mut self) {}
+
     fn wake_sealer_for_outcome(&mut self, _: bool) -> bool {
         false
     }

@@ -1,28 +1,33 @@
-//! The thread that connects an [`Applier`] to the node's log and checkpoints.
+//! The thread that connects an [`Applier`] to the node's log and checkpoints. While it sleeps, a thread of the program
+//! may [take its steps](super::callers).
 
 use core::task::Waker;
 use core::time::Duration;
+use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::SharedTakeover;
+use super::callers::{CallerStep, SharedApplier};
 use super::divergence::DivergenceHandler;
 use super::leadership_thread::NODE_ENDED;
 use super::loader::{FoundOrigin, Loader};
-use super::options::{ATTACH_PAUSE, NodeTarget};
+use super::options::ATTACH_PAUSE;
 use super::retries::RetryLog;
 use super::saver::Saver;
+use crate::client::ring::handoff::{Listener, SharedWord};
 use crate::client::ring::{ReadError, Replica};
 use crate::client::tail::{TailError, UnrepairedEntry};
-use crate::engine::applier::Applier;
+use crate::engine::applier::{Applier, replayable};
 use crate::engine::ledger::ApplierTask;
 use crate::engine::locks::lock;
 use crate::engine::shortcut::Shortcut;
 use crate::engine::{Engine, TakeoverError, TakeoverErrorKind};
 use crate::logging::log_info;
-use crate::types::{Epoch, Index, ShardId, Stamp, Time};
+use crate::types::{ClusterLevel, Epoch, Index, ShardId, Stamp, Time};
 
 /// The longest sleep.
-const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The pause between two looks for a checkpoint that the node fetches.
 const RESUME_PAUSE: Duration = Duration::from_millis(50);
@@ -39,10 +44,15 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for which an engine may postpone the digest of loaded tables.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct ApplyThread<'a, E> {
-    shared: &'a SharedTakeover,
+/// The most times that a caller applies records in one step. The apply thread takes any further records.
+const CALLER_ROUNDS_MAX: u32 = 4;
+
+/// The state of the apply thread, which holds the lock except during some of its sleeps. `None` after its end.
+pub(super) type ApplyCell<E> = Mutex<Option<ApplyThread<E>>>;
+
+pub(super) struct ApplyThread<E> {
     /// Declared before the engine, whose view it may use.
-    saver: Saver<'a>,
+    saver: Saver,
     loader: Loader,
     divergence: DivergenceHandler,
     /// Whether `divergence` had work after the last records.
@@ -60,18 +70,116 @@ pub(super) struct ApplyThread<'a, E> {
     /// The time at which damaged entries are read again. `None` while the node reports no damage.
     reread_at: Option<Time>,
     retries: RetryLog,
+    /// Whether the thread sleeps, and lets callers take steps.
+    is_lent: bool,
+    /// The result of [`Replica::push_received`] that a caller has left to the thread.
+    received: Option<Result<(), TailError>>,
 }
 
-impl<E: Engine> ApplyThread<'_, E> {
-    pub(super) fn new(shared: &SharedTakeover, replica: Replica, engine: E) -> ApplyThread<'_, E> {
+/// The next action of the thread.
+enum NextAction {
+    Wait,
+    Repeat,
+    End,
+}
+
+fn running<'a, E>(cell: &'a mut MutexGuard<'_, Option<ApplyThread<E>>>) -> &'a mut ApplyThread<E> {
+    cell.as_mut().expect("only the apply thread ends itself")
+}
+
+/// Runs the apply thread until the takeover ends.
+pub(super) fn run<E: Engine>(
+    shared: &SharedTakeover,
+    cell: &ApplyCell<E>,
+    may_lack_save: bool,
+) -> Result<(), TakeoverError> {
+    let result = serve(shared, cell, may_lack_save);
+    if lock(&shared.state.ledger).proof.has_seen_difference {
+        let mut guard = lock(cell);
+        let thread = running(&mut guard);
+        thread.saver.trial.store_failure(true, shared, &thread.replica);
+    }
+    result
+}
+
+fn serve<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>, may_lack_save: bool) -> Result<(), TakeoverError> {
+    if !running(&mut lock(cell)).prepare(shared, may_lack_save)? {
+        return Ok(());
+    }
+    let followed = catch_unwind(AssertUnwindSafe(|| follow(shared, cell)));
+    let mut guard = lock(cell);
+    let thread = running(&mut guard);
+    thread.conclude(followed)?;
+    thread.divergence.update_mark(shared, &thread.replica);
+    if shared.failure.get().is_none() {
+        thread.applier.announce(&shared.state)?;
+    }
+    thread.saver.finish(&mut thread.applier);
+    Ok(())
+}
+
+fn follow<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>) -> Result<(), TakeoverError> {
+    let mut guard = lock(cell);
+    while shared.failure.get().is_none() && !shared.is_overdue() {
+        match running(&mut guard).run_chores(shared)? {
+            NextAction::Wait => {}
+            NextAction::Repeat => continue,
+            NextAction::End => break,
+        }
+        let mut timeout = IDLE_TIMEOUT;
+        if running(&mut guard).may_lend(shared) {
+            timeout = Duration::ZERO;
+            if let Some(word) = running(&mut guard).lend() {
+                drop(guard);
+                shared.callers.displace(|| word.clone());
+                word.sleep_as_own_thread(&shared.apply_waker, IDLE_TIMEOUT);
+                guard = lock(cell);
+            }
+        } else {
+            shared.callers.displace(|| running(&mut guard).replica.shared_word());
+        }
+        let thread = running(&mut guard);
+        thread.is_lent = false;
+        thread.replica.wait(timeout);
+        if shared.failure.get().is_none() {
+            thread.apply(shared)?;
+        }
+        if thread.replica.has_ended() {
+            thread.reattach(shared)?;
+        }
+    }
+    Ok(())
+}
+
+impl<E: Engine> SharedApplier for ApplyCell<E> {
+    fn step(&self, shared: &SharedTakeover, step: &mut CallerStep<'_>) -> Option<SharedWord> {
+        let mut guard = self.try_lock().ok()?;
+        let thread = guard.as_mut().filter(|thread| thread.is_lent)?;
+        let word = thread.replica.shared_word();
+        let mut has_listener = false;
+        shared.guard(|| {
+            let stepped = catch_unwind(AssertUnwindSafe(|| thread.step_for_caller(shared, step)));
+            has_listener = thread.conclude(stepped)?;
+            Ok(())
+        });
+        if !has_listener {
+            thread.is_lent = false;
+            drop(guard);
+            word.wake_all();
+        }
+        has_listener.then_some(word)
+    }
+}
+
+impl<E: Engine> ApplyThread<E> {
+    pub(super) fn new(shared: &Arc<SharedTakeover>, replica: Replica, engine: E) -> ApplyThread<E> {
         let mut applier = Applier::new(engine, &shared.options.for_leadership());
         applier.await_digest = |attempts| {
             std::thread::sleep(IDLE_TIMEOUT);
             IDLE_TIMEOUT * attempts < DIGEST_TIMEOUT
         };
         ApplyThread {
-            shared,
-            saver: Saver::new(shared),
+            saver: Saver::new(Arc::clone(shared)),
             loader: Loader::default(),
             divergence: DivergenceHandler::default(),
             is_divergence_due: false,
@@ -84,51 +192,42 @@ impl<E: Engine> ApplyThread<'_, E> {
             unreadable_since: None,
             reread_at: None,
             retries: RetryLog::default(),
+            is_lent: false,
+            received: None,
         }
     }
 
-    pub(super) fn run(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
-        let result = self.serve(may_lack_save);
-        if lock(&self.shared.state.ledger).proof.has_seen_difference {
-            self.saver.trial.store_failure(true, self.shared, &self.replica);
-        }
-        result
-    }
-
-    fn serve(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
-        let shared = self.shared;
+    /// Gets ready for the first record. Returns false if the takeover stops meanwhile.
+    fn prepare(&mut self, shared: &SharedTakeover, may_lack_save: bool) -> Result<bool, TakeoverError> {
         lock(&shared.state.ledger).saves = shared.options.checkpoints;
-        self.note_history();
+        self.note_history(shared);
         self.saver.trial.restore(shared, &self.replica);
-        if !self.find_bookmark()? {
-            return Ok(());
+        if !self.find_bookmark(shared)? {
+            return Ok(false);
         }
-        self.begin(may_lack_save)?;
+        self.begin(shared, may_lack_save)?;
         self.applier.trace = self.replica.trace();
-        let followed = catch_unwind(AssertUnwindSafe(|| self.follow()));
-        // The program may exit as soon as it learns of the failure.
-        if !matches!(followed, Ok(Ok(()))) {
+        Ok(true)
+    }
+
+    /// Passes on the result of work with callbacks, and tells the node of a failure first. The program may exit as soon
+    /// as it learns of that failure.
+    fn conclude<T>(&self, result: std::thread::Result<Result<T, TakeoverError>>) -> Result<T, TakeoverError> {
+        if !matches!(result, Ok(Ok(_))) {
             self.applier.trace.fail();
         }
-        followed.unwrap_or_else(|panic| resume_unwind(panic))?;
-        self.divergence.update_mark(shared, &self.replica);
-        if shared.failure.get().is_none() {
-            self.applier.announce(&shared.state)?;
-        }
-        self.saver.finish(&mut self.applier);
-        Ok(())
+        result.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Gives the engine its first tables.
-    fn begin(&mut self, may_lack_save: bool) -> Result<(), TakeoverError> {
-        let shared = self.shared;
+    fn begin(&mut self, shared: &SharedTakeover, may_lack_save: bool) -> Result<(), TakeoverError> {
         let options = &shared.options;
-        let found = self.search_origin()?;
+        let found = self.search_origin(shared)?;
         if let Some(error) = &self.loader.unreadable {
             self.retries.report(format_args!("begins without a checkpoint that it cannot read: {error}"));
         }
         // Only a cluster that was created empty has a first entry. Otherwise `follow` waits for a checkpoint.
-        if found == FoundOrigin::Beginning && self.may_begin_empty()? {
+        if found == FoundOrigin::Beginning && self.may_begin_empty(shared)? {
             if options.checkpoints && !self.applier.is_ahead() {
                 self.loader.announce_empty_tables();
             }
@@ -143,20 +242,20 @@ impl<E: Engine> ApplyThread<'_, E> {
 
     /// Lets the applier continue after the engine's bookmark, if it has one. Waits until the node has told its history,
     /// if the bookmark or a checkpoint must be held against that. Returns false if the takeover stops meanwhile.
-    fn find_bookmark(&mut self) -> Result<bool, TakeoverError> {
+    fn find_bookmark(&mut self, shared: &SharedTakeover) -> Result<bool, TakeoverError> {
         let bookmark = self.applier.ask_bookmark()?;
         let checkpoints = self.replica.checkpoints().and_then(|store| store.open_all()).unwrap_or_default();
         let has_author = checkpoints.into_iter().flatten().any(|checkpoint| checkpoint.manifest().author.is_some());
         let has_mark = self.replica.checkpoints().and_then(|store| store.read_mark()).is_ok_and(|mark| mark.is_some());
         while self.history == 0 && (bookmark.is_some() || has_author || has_mark) {
-            if lock(&self.shared.state.ledger).is_stopping {
+            if lock(&shared.state.ledger).is_stopping {
                 return Ok(false);
             }
             if !self.replica.is_attached() {
-                self.reattach()?;
+                self.reattach(shared)?;
             }
             self.replica.receive();
-            self.note_history();
+            self.note_history(shared);
             std::thread::sleep(HISTORY_PAUSE);
         }
         let Some(bookmark) = bookmark else { return Ok(true) };
@@ -166,8 +265,7 @@ impl<E: Engine> ApplyThread<'_, E> {
     }
 
     /// Waits until the log shows whether it has all records. Returns false if the takeover ends first.
-    fn may_begin_empty(&mut self) -> Result<bool, TakeoverError> {
-        let shared = self.shared;
+    fn may_begin_empty(&mut self, shared: &SharedTakeover) -> Result<bool, TakeoverError> {
         while shared.failure.get().is_none()
             && !shared.is_overdue()
             && shared.final_watermark.get() != Some(&Stamp::ZERO)
@@ -181,26 +279,26 @@ impl<E: Engine> ApplyThread<'_, E> {
                 }
             }
             if self.replica.has_ended() {
-                self.reattach()?;
+                self.reattach(shared)?;
             }
         }
         Ok(false)
     }
 
-    fn note_history(&mut self) {
+    fn note_history(&mut self, shared: &SharedTakeover) {
         if self.history != self.replica.history() {
             self.history = self.replica.history();
-            lock(&self.shared.state.ledger).history = self.history;
+            lock(&shared.state.ledger).history = self.history;
         }
     }
 
-    fn search_origin(&mut self) -> Result<FoundOrigin, TakeoverError> {
-        let state = &self.shared.state;
+    fn search_origin(&mut self, shared: &SharedTakeover) -> Result<FoundOrigin, TakeoverError> {
+        let state = &shared.state;
         state.begin(ApplierTask::Loading);
         if !self.saver.finish(&mut self.applier) {
             return Ok(FoundOrigin::None);
         }
-        let found = self.loader.search(self.shared, &mut self.applier, &mut self.replica)?;
+        let found = self.loader.search(shared, &mut self.applier, &mut self.replica)?;
         if found == FoundOrigin::Checkpoint {
             self.unreadable_since = None;
             state.begin(ApplierTask::Applying);
@@ -208,95 +306,132 @@ impl<E: Engine> ApplyThread<'_, E> {
         Ok(found)
     }
 
-    fn follow(&mut self) -> Result<(), TakeoverError> {
-        let shared = self.shared;
-        while shared.failure.get().is_none() && !shared.is_overdue() {
-            shared.state.count_step();
-            if self.applier.announce(&shared.state)? {
-                shared.signals.publish(lock(&shared.state.ledger), &mut self.due);
-            }
-            if shared.final_watermark.get().is_some_and(|last| shared.state.board.applied() >= *last) {
-                break;
-            }
-            if self.saver.step(&mut self.applier, &self.replica) {
-                if shared.final_watermark.get().is_some() {
-                    break;
-                }
-                std::thread::sleep(IDLE_TIMEOUT);
-                continue;
-            }
-            if self.is_divergence_due
-                && self.divergence.step(shared, self.saver.is_running(), &mut self.applier, &mut self.replica)?
-            {
-                std::thread::sleep(IDLE_TIMEOUT);
-                continue;
-            }
-            if self.reread_at.is_some_and(|due| shared.now() >= due) {
-                self.reread();
-            }
-            self.replica.wait(IDLE_TIMEOUT);
-            self.apply()?;
-            if self.replica.has_ended() {
-                self.reattach()?;
-            }
+    /// Does all work of the thread besides applying records.
+    fn run_chores(&mut self, shared: &SharedTakeover) -> Result<NextAction, TakeoverError> {
+        shared.state.count_step();
+        if self.applier.announce(&shared.state)? {
+            shared.signals.publish(lock(&shared.state.ledger), &mut self.due);
         }
-        Ok(())
+        if shared.final_watermark.get().is_some_and(|last| shared.state.board.applied() >= *last) {
+            return Ok(NextAction::End);
+        }
+        let is_on_trial = self.saver.step(shared, &mut self.applier, &self.replica);
+        if is_on_trial && shared.final_watermark.get().is_some() {
+            return Ok(NextAction::End);
+        }
+        if is_on_trial
+            || self.is_divergence_due
+                && self.divergence.step(shared, self.saver.is_running(), &mut self.applier, &mut self.replica)?
+        {
+            std::thread::sleep(IDLE_TIMEOUT);
+            return Ok(NextAction::Repeat);
+        }
+        if self.reread_at.is_some_and(|due| shared.now() >= due) {
+            self.reread(shared);
+        }
+        Ok(NextAction::Wait)
+    }
+
+    /// Whether callers may take steps during the next sleep. All streams must then be in the first ring, and the node
+    /// must know how to wake a caller.
+    fn may_lend(&self, shared: &SharedTakeover) -> bool {
+        let options = &shared.options;
+        shared.callers.are_willing()
+            && shared.state.board.leading().is_some()
+            && options.lanes.min(options.stream_shards()) == 1
+            && (options.is_embedded() || lock(&shared.state.ledger).level == ClusterLevel::Own)
+    }
+
+    /// Prepares a sleep during which callers take steps, unless there is something to apply.
+    fn lend(&mut self) -> Option<SharedWord> {
+        self.is_lent = self.replica.listen(Listener::OwnThread);
+        self.is_lent.then(|| self.replica.shared_word())
+    }
+
+    /// Applies the records of the leading engine's epoch on a caller's thread. Returns false if it leaves work to the
+    /// apply thread: an error of the log, and the end of the epoch, because `stop_leading` may join the caller.
+    fn step_for_caller(&mut self, shared: &SharedTakeover, step: &mut CallerStep<'_>) -> Result<bool, TakeoverError> {
+        let mut listener = step.listener();
+        for _ in 0..CALLER_ROUNDS_MAX {
+            let Some(epoch) = shared.state.board.leading().filter(|_| !self.replica.has_ended()) else { break };
+            if self.replica.listen(listener) {
+                return Ok(true);
+            }
+            let received = self.replica.push_received();
+            if received.is_err() || replayable(self.replica.replay().epochs()).epoch != epoch {
+                self.received = Some(received);
+                return Ok(false);
+            }
+            self.apply_received(shared)?;
+            self.publish(shared, step.event);
+            listener = step.listener();
+        }
+        Ok(shared.state.board.leading().is_some() && self.replica.listen(listener))
     }
 
     /// Applies the safe records that have arrived, and wakes the threads that wait for them, for a new epoch or for a
     /// read.
-    fn apply(&mut self) -> Result<(), TakeoverError> {
-        let shared = self.shared;
+    fn apply(&mut self, shared: &SharedTakeover) -> Result<(), TakeoverError> {
         if let Some(bundler) = shared.state.streams.bundled() {
             bundler.expect_step();
         }
-        self.note_history();
-        match self.replica.push_received() {
-            Ok(()) => {
-                self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
-                let (replay, read, received) = self.replica.read_on();
-                self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &shared.state)?;
-                if self.loader.choice.on_read(read) {
-                    lock(&shared.state.ledger).wants_checkpoint = true;
-                }
-            }
-            Err(TailError::Damaged(entry)) => self.await_repair(entry),
-            Err(TailError::Read(ReadError::Compacted { shard, first })) => self.resume(shard, first)?,
+        self.note_history(shared);
+        match self.received.take().unwrap_or_else(|| self.replica.push_received()) {
+            Ok(()) => self.apply_received(shared)?,
+            Err(TailError::Damaged(entry)) => self.await_repair(shared, entry),
+            Err(TailError::Read(ReadError::Compacted { shard, first })) => self.resume(shared, shard, first)?,
             Err(TailError::Read(error)) => {
                 if let Some((shard, first)) = self.replica.index_after_loss().filter(|_| shared.options.checkpoints) {
-                    self.resume(shard, first)?;
-                } else if !self.loader.choice.on_unreadable() || self.search_origin()? != FoundOrigin::Checkpoint {
+                    self.resume(shared, shard, first)?;
+                } else if !self.loader.choice.on_unreadable() || self.search_origin(shared)? != FoundOrigin::Checkpoint
+                {
                     return Err(TakeoverErrorKind::MissingRecords.error(error.to_string()));
                 }
             }
         }
+        self.publish(shared, None);
+        Ok(())
+    }
+
+    #[inline]
+    fn apply_received(&mut self, shared: &SharedTakeover) -> Result<(), TakeoverError> {
+        self.shortcut.feed(shared.now(), &shared.state, &mut self.replica);
+        let (replay, read, received) = self.replica.read_on();
+        self.applier.apply(replay, read, received.chain(self.shortcut.bundles()), &shared.state)?;
+        if self.loader.choice.on_read(read) {
+            lock(&shared.state.ledger).wants_checkpoint = true;
+        }
+        Ok(())
+    }
+
+    /// Wakes all that wait for the applied records, except the event loop with this eventfd.
+    fn publish(&mut self, shared: &SharedTakeover, except: Option<&Arc<OwnedFd>>) {
         shared.state.latencies.on_applied(&shared.state.board, || shared.now());
         let ledger = lock(&shared.state.ledger);
         self.is_divergence_due = DivergenceHandler::has_work(&ledger);
         let epoch = ledger.applied().map(|applied| applied.epoch);
-        shared.signals.publish(ledger, &mut self.due);
+        shared.signals.publish_except(except, ledger, &mut self.due);
         if core::mem::replace(&mut self.epoch, epoch) != epoch {
             shared.leadership_waker.wake();
         }
-        Ok(())
     }
 
     /// Suspends the reads of a shard with a damaged entry. The wait has no limit, because a peer may send a copy at any
     /// time. If a checkpoint comes to cover the entry, the node answers a later read with `Compacted`.
     #[cold]
-    fn await_repair(&mut self, entry: UnrepairedEntry) {
+    fn await_repair(&mut self, shared: &SharedTakeover, entry: UnrepairedEntry) {
         self.report_damage(entry);
         self.replica.suspend(entry.shard);
-        self.reread_at.get_or_insert(self.shared.now().plus(REREAD_PAUSE));
-        lock(&self.shared.state.ledger).awaits_repair = true;
+        self.reread_at.get_or_insert(shared.now().plus(REREAD_PAUSE));
+        lock(&shared.state.ledger).awaits_repair = true;
     }
 
     /// Requests the damaged entries again. Ends the wait if the node has reported no damage since the last call.
     #[cold]
-    fn reread(&mut self) {
+    fn reread(&mut self, shared: &SharedTakeover) {
         let awaits_repair = self.replica.retry_suspended();
-        self.reread_at = awaits_repair.then(|| self.shared.now().plus(REREAD_PAUSE));
-        lock(&self.shared.state.ledger).awaits_repair = awaits_repair;
+        self.reread_at = awaits_repair.then(|| shared.now().plus(REREAD_PAUSE));
+        lock(&shared.state.ledger).awaits_repair = awaits_repair;
     }
 
     fn report_damage(&mut self, entry: UnrepairedEntry) {
@@ -304,8 +439,8 @@ impl<E: Engine> ApplyThread<'_, E> {
         self.retries.report_cause("waits until its node has repaired its log:", &cause);
     }
 
-    fn reattach(&mut self) -> Result<(), TakeoverError> {
-        if matches!(self.shared.options.target, NodeTarget::Embedded(_)) {
+    fn reattach(&mut self, shared: &SharedTakeover) -> Result<(), TakeoverError> {
+        if shared.options.is_embedded() {
             return Err(TakeoverErrorKind::NodeAway.error(NODE_ENDED));
         }
         if let Err(error) = self.replica.reattach() {
@@ -317,15 +452,14 @@ impl<E: Engine> ApplyThread<'_, E> {
     }
 
     /// Continues from a checkpoint, because the shard's log begins with `first`. The node may have to fetch it first.
-    fn resume(&mut self, shard: ShardId, first: Index) -> Result<(), TakeoverError> {
-        let shared = self.shared;
+    fn resume(&mut self, shared: &SharedTakeover, shard: ShardId, first: Index) -> Result<(), TakeoverError> {
         // A shard beside the streams may drop its oldest records, of which the engine needs none.
         if shard.0 >= shared.options.stream_shards() {
             self.replica.pass_dropped(shard, first);
             return Ok(());
         }
         self.loader.choice.on_dropped(shard, self.replica.next_entry(shard).0.previous());
-        if self.search_origin()? == FoundOrigin::Checkpoint || shared.is_overdue() {
+        if self.search_origin(shared)? == FoundOrigin::Checkpoint || shared.is_overdue() {
             return Ok(());
         }
         match &self.loader.unreadable {

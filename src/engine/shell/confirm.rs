@@ -41,6 +41,7 @@ impl Takeover {
     pub fn confirm_read(&self, timeout: Duration) -> Result<Stamp, ConfirmError> {
         let shared = &self.0;
         let ticket = self.begin_read();
+        shared.recall_from_loop();
         let result = shared.wait_for(&shared.signals.reads, timeout, |ledger| shared.result_of(ticket, ledger));
         result.unwrap_or(Err(ConfirmError::TimedOut))
     }

@@ -48,6 +48,7 @@ impl Takeover {
     /// The futures of a takeover work with any runtime, and dropping them has no effect on the record or the read.
     pub fn when_decided(&self, stamp: Stamp) -> impl Future<Output = SubmitFate> + Send + Unpin + use<> {
         super::MAY_READ_CLOCK.set(true);
+        self.send_submitted();
         self.when(AwaitedNews::Fate(stamp), move |takeover| {
             Some(takeover.fate(stamp)).filter(|fate| *fate != SubmitFate::Pending)
         })

@@ -5,6 +5,7 @@
 //! *sealer thread* sends the transactions that have waited for a commit.
 
 mod apply_thread;
+mod callers;
 mod confirm;
 mod divergence;
 mod fork_guard;
@@ -20,6 +21,7 @@ mod saver;
 mod sealer_thread;
 mod settings;
 mod signals;
+mod submit;
 mod threads;
 mod trial;
 mod turnstile;
@@ -36,6 +38,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use self::apply_thread::ApplyThread;
+use self::callers::Callers;
 pub use self::confirm::{ConfirmError, ReadTicket};
 use self::fork_guard::ForkGuard;
 use self::leadership_thread::LeadershipThread;
@@ -50,17 +53,16 @@ pub use self::watch::TakeoverWatch;
 use super::applier::TakeoverState;
 use super::ledger::Ledger;
 use super::locks::lock;
-use super::port::{CLAIM, SubmittingThread};
+use super::port::CLAIM;
 use super::streams::StreamSet;
 use super::submits::SubmitPath;
-use super::{Engine, SubmitFate, SubmitRefusal, TakeoverError, TakeoverErrorKind};
+use super::{Engine, SubmitFate, TakeoverError, TakeoverErrorKind};
 use crate::checkpoint::CheckpointAuthor;
 use crate::client::ring::group::RingGroup;
 use crate::client::ring::{Replica, ThreadWaker};
-use crate::limits::{ENTRY_PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX};
 use crate::logging::{Level, log};
 use crate::os::affinity::Cores;
-use crate::types::{Epoch, NodeId, ShardId, Stamp, Time};
+use crate::types::{Epoch, NodeId, Stamp, Time};
 use crate::wire::engine::ProofStage;
 use crate::wire::engine::{ADDRESS_BYTES_MAX, AdvertisedAddress};
 
@@ -84,6 +86,7 @@ struct SharedTakeover {
     /// One for each buffer: for each port, or for each stream of bundles.
     turnstiles: Box<[Turnstile]>,
     signals: TakeoverSignals,
+    callers: Callers,
     /// Whether the ledger knows that the program asks for fates in the log.
     wants_log_fates: AtomicBool,
     /// The ticket of a read is this random number plus its round.
@@ -163,27 +166,6 @@ impl Takeover {
             }
         }
         Ok(())
-    }
-
-    /// Copies a record into a stream, and returns its stamp. Waits while the stream's buffer is full. `epoch` is the
-    /// epoch in which the engine was leading when it began the transaction.
-    ///
-    /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait
-    /// for room or for another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
-    /// [`Takeover::try_submit`].
-    ///
-    /// # Errors
-    /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
-    #[inline]
-    pub fn submit(&self, stream: ShardId, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        self.0.turnstile(stream).pass(|| self.try_submit(stream, epoch, &[record]))
-    }
-
-    /// Submits one record that consists of `parts`, as [`Takeover::submit`] does. Returns [`SubmitRefusal::Busy`]
-    /// instead of waiting for room.
-    #[inline]
-    pub fn try_submit(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
-        self.0.try_submit(SubmittingThread::AnyThread, stream, epoch, parts)
     }
 
     /// Returns the fate of a submitted record. [`SubmitFate::Safe`] also means that this engine has applied the record.
@@ -329,7 +311,7 @@ impl Takeover {
     /// this.
     pub fn stop(&self, timeout: Duration) -> Result<(), TakeoverError> {
         let shared = &self.0;
-        if lock(&shared.apply_thread).as_ref().is_some_and(is_current) {
+        if shared.is_stepping() || lock(&shared.apply_thread).as_ref().is_some_and(is_current) {
             return Err(
                 TakeoverErrorKind::Invalid.error("a callback cannot stop its takeover; return an error instead")
             );
@@ -350,6 +332,7 @@ impl SharedTakeover {
             turnstiles: (0..buffers).map(|_| Turnstile::default()).collect(),
             state: TakeoverState::new(streams),
             signals: TakeoverSignals::new(),
+            callers: Callers::default(),
             wants_log_fates: AtomicBool::new(false),
             first_ticket: crate::os::random::random_u64() >> 1,
             options,
@@ -368,47 +351,6 @@ impl SharedTakeover {
 
     fn now(&self) -> Time {
         Time(0).plus(self.created.elapsed())
-    }
-
-    /// Returns the turnstile of a stream's buffer.
-    #[inline]
-    fn turnstile(&self, stream: ShardId) -> &Turnstile {
-        let at = stream.0 as usize;
-        self.turnstiles.get(at).unwrap_or_else(|| &self.turnstiles[at % self.turnstiles.len()])
-    }
-
-    #[inline]
-    fn try_submit(
-        &self,
-        submitter: SubmittingThread,
-        stream: ShardId,
-        epoch: Epoch,
-        parts: &[&[u8]],
-    ) -> Result<Stamp, SubmitRefusal> {
-        let len_bytes = parts.iter().map(|part| part.len()).sum();
-        if len_bytes > ENTRY_PAYLOAD_BYTES_MAX {
-            self.check_long_record(len_bytes)?;
-        }
-        self.state.admit(epoch)?;
-        self.state.streams.submit(submitter, stream, epoch, parts).inspect(|stamp| self.on_submit(*stamp))
-    }
-
-    /// Refuses a record for which other shards leave no room. The node would reject it, which ends the epoch.
-    #[cold]
-    fn check_long_record(&self, len_bytes: usize) -> Result<(), SubmitRefusal> {
-        match lock(&self.state.ledger).record_bytes_max {
-            Some(max) if len_bytes > max && len_bytes <= RECORD_BYTES_MAX => {
-                Err(SubmitRefusal::ExceedsLog { len_bytes, max })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    #[inline]
-    fn on_submit(&self, stamp: Stamp) {
-        self.state.latencies.on_submit(stamp, &self.state.board, || {
-            (self.options.times_all_threads || MAY_READ_CLOCK.get()).then(|| self.now())
-        });
     }
 
     /// Returns this engine as the author of a checkpoint, once its history is known.
@@ -439,8 +381,10 @@ impl SharedTakeover {
         });
         match leadership {
             Ok(leadership) => {
-                let mut applying = ApplyThread::new(&self, replica, engine);
-                self.guard(|| self.pin_applier().and_then(|()| applying.run(may_lack_save)));
+                let cell = Arc::new(Mutex::new(Some(ApplyThread::new(&self, replica, engine))));
+                self.callers.serve(Arc::clone(&cell) as _);
+                self.guard(|| self.pin_applier().and_then(|()| apply_thread::run(&self, &cell, may_lack_save)));
+                let applying = lock(&cell).take();
                 // Waits for the writer of a pinned view, so a failure must be reported before.
                 self.guard(|| {
                     drop(applying);
@@ -559,8 +503,16 @@ impl SharedTakeover {
             return;
         }
         MAY_READ_CLOCK.set(true);
-        if let Some(streams) = self.state.streams.sharded() {
-            streams.advance_to(stamp);
+        self.send_for(stamp);
+        self.recall_from_loop();
+    }
+
+    /// Sends all that a record needs to become safe.
+    #[inline]
+    fn send_for(&self, stamp: Stamp) {
+        match &self.state.streams {
+            SubmitPath::Streams(streams) => streams.advance_to(stamp),
+            SubmitPath::Bundles(bundler) => bundler.end_burst(),
         }
     }
 }

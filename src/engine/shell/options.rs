@@ -32,8 +32,8 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
 const BATCH_RECORDS_MAX: usize = 1 << 20;
 
-/// The longest spin of the leadership thread. It needs no core of its own.
-const LEADERSHIP_SPIN_MAX: Duration = Duration::from_micros(20);
+/// The longest spin of the leadership thread, and the least spin of an apply thread with a core of its own.
+const SHORT_SPIN: Duration = Duration::from_micros(20);
 
 /// The pause between two attempts to attach to a node that does not run.
 pub(super) const ATTACH_PAUSE: Duration = Duration::from_millis(50);
@@ -121,8 +121,9 @@ pub struct TakeoverOptions {
     /// waits for an empty buffer, and enlarges it. For an owned stream, this size is rounded up to a power of two,
     /// from 256 KiB on.
     pub buffer_bytes: usize,
-    /// Time for which the thread that calls the engine spins before it sleeps. The default is 20 us. With
-    /// [`Duration::MAX`] it never sleeps, and needs a core of its own.
+    /// Time for which the thread that calls the engine spins before it sleeps. That pays only on a core of its own, so
+    /// the default is 0. With `apply_core`, the thread spins for at least 20 us. With [`Duration::MAX`] it never
+    /// sleeps.
     pub spin: Duration,
     /// The core to which the thread that calls the engine is pinned. It may be isolated, but must run no lane. Threads
     /// and processes that a callback starts inherit it. The default is no core.
@@ -165,7 +166,7 @@ impl TakeoverOptions {
             times_all_threads: false,
             node_wait: Duration::from_secs(10),
             buffer_bytes: 4 << 20,
-            spin: Duration::from_micros(20),
+            spin: Duration::ZERO,
             apply_core: None,
             batch_records: 1024,
             target,
@@ -224,6 +225,10 @@ impl TakeoverOptions {
             return Ok(());
         };
         Err(TakeoverErrorKind::Invalid.error(mistake))
+    }
+
+    pub(super) fn is_embedded(&self) -> bool {
+        matches!(self.target, NodeTarget::Embedded(_))
     }
 
     /// The number of shards that carry the engine's records.
@@ -329,10 +334,14 @@ impl TakeoverOptions {
             RingPurpose::FirstLifeline | RingPurpose::SecondLifeline => (RING_BYTES_MIN, RING_BYTES_MIN),
             RingPurpose::Replay => (request_bytes, default.completion_bytes),
         };
-        let is_on_path = matches!(purpose, RingPurpose::Replay);
+        let spin = match purpose {
+            RingPurpose::Replay if self.apply_core.is_some() => self.spin.max(SHORT_SPIN),
+            RingPurpose::Replay => self.spin,
+            _ => self.spin.min(SHORT_SPIN),
+        };
         let options = AttachOptions {
             sizes: RingSizes { submit_bytes, completion_bytes },
-            spin: if is_on_path { self.spin } else { self.spin.min(LEADERSHIP_SPIN_MAX) },
+            spin,
             ..AttachOptions::new(self.cluster, shard, purpose as u64)
         };
         match &self.target {

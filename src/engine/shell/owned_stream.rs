@@ -5,7 +5,7 @@ use core::fmt;
 use super::{ENDED, SharedTakeover, Takeover, TakeoverError, TakeoverErrorKind};
 use crate::engine::SubmitRefusal;
 use crate::engine::bundles::BundleMemory;
-use crate::engine::port::{RecordLimits, SubmittingThread};
+use crate::engine::port::{Burst, RecordLimits, SubmittingThread};
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::types::{Epoch, ShardId, Stamp};
 
@@ -130,13 +130,15 @@ impl OwnedStream {
     #[inline]
     pub fn submit(&mut self, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
         let shared = &**self.takeover.0;
-        shared.turnstile(self.stream).pass(|| shared.try_submit(SubmittingThread::Owner, self.stream, epoch, &[record]))
+        shared
+            .turnstile(self.stream)
+            .pass(|| shared.try_submit(SubmittingThread::Owner, self.stream, epoch, &[record], Burst::MayEnd))
     }
 
     /// Submits a record as [`OwnedStream::submit`] does. Returns [`SubmitRefusal::Busy`] instead of waiting.
     #[inline]
     pub fn try_submit(&mut self, epoch: Epoch, record: &[u8]) -> Result<Stamp, SubmitRefusal> {
-        self.takeover.0.try_submit(SubmittingThread::Owner, self.stream, epoch, &[record])
+        self.takeover.0.try_submit(SubmittingThread::Owner, self.stream, epoch, &[record], Burst::MayEnd)
     }
 
     /// Returns the room that was reserved last. It must not have been published.

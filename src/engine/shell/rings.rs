@@ -65,6 +65,10 @@ impl StreamPort for RingPort {
         self.0.as_ref().is_some_and(|ring| ring.wake_sealer_for_reply(is_wanted && !ring.has_ended()))
     }
 
+    fn wake_sealer(&mut self) {
+        self.0.iter().for_each(Attachment::wake_sealer);
+    }
+
     #[inline]
     fn poll(&mut self, mut each: impl FnMut(u64, Outcome)) {
         let Some(ring) = &mut self.0 else { return };

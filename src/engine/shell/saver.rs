@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Write as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Once;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::sync::{Arc, Once};
 use std::thread::JoinHandle;
 
 use rustix::fs::{Mode, OFlags};
@@ -37,8 +37,8 @@ const FAILED_TRIAL: &str = "the cluster's first checkpoint has failed its trial,
                             says; restart at least two engines with a mended build, and then the others";
 
 /// The apply thread's part in checkpoints. Dropping it waits until the engine has written its pinned view.
-pub(super) struct Saver<'a> {
-    shared: &'a SharedTakeover,
+pub(super) struct Saver {
+    shared: Arc<SharedTakeover>,
     running: Option<SavingThread>,
     pub(super) trial: Trial,
     retries: RetryLog,
@@ -188,15 +188,19 @@ impl SavingThread {
     }
 }
 
-impl Saver<'_> {
-    pub(super) fn new(shared: &SharedTakeover) -> Saver<'_> {
+impl Saver {
+    pub(super) fn new(shared: Arc<SharedTakeover>) -> Saver {
         Saver { shared, running: None, trial: Trial::default(), retries: RetryLog::default() }
     }
 
     /// Takes the result of the last checkpoint, and begins the next checkpoint if it is due. Returns whether a trial
     /// has halted the engine.
-    pub(super) fn step(&mut self, applier: &mut Applier<impl Engine>, replica: &Replica) -> bool {
-        let shared = self.shared;
+    pub(super) fn step(
+        &mut self,
+        shared: &SharedTakeover,
+        applier: &mut Applier<impl Engine>,
+        replica: &Replica,
+    ) -> bool {
         if !shared.options.checkpoints {
             return false;
         }
@@ -215,12 +219,16 @@ impl Saver<'_> {
             return is_halted;
         }
         mark_if_due(shared, applier, replica, &mut self.retries);
-        self.running.is_none() && self.begin_if_due(applier, replica)
+        self.running.is_none() && self.begin_if_due(shared, applier, replica)
     }
 
     /// Returns whether a trial has begun.
-    fn begin_if_due<E: Engine>(&mut self, applier: &mut Applier<E>, replica: &Replica) -> bool {
-        let shared = self.shared;
+    fn begin_if_due<E: Engine>(
+        &mut self,
+        shared: &SharedTakeover,
+        applier: &mut Applier<E>,
+        replica: &Replica,
+    ) -> bool {
         let mut prepared = None;
         let prepare = |engine: &mut E| prepare_view(engine, replica, &mut prepared);
         let Some(due) = applier.due_save(shared.now(), &shared.state, prepare) else { return false };
@@ -308,7 +316,7 @@ impl Saver<'_> {
             applier.saves.declines = error.kind() == ErrorKind::Unsupported;
             return Err(SaveAttempt::of_engine("`save`", &error, store));
         }
-        let started = SavingThread::start(self.shared, writer, view, store, is_on_trial);
+        let started = SavingThread::start(&self.shared, writer, view, store, is_on_trial);
         started.map_err(|error| SaveAttempt::of_library(&error, store))
     }
 
@@ -335,7 +343,7 @@ impl Saver<'_> {
                 Ok(sealed) => self.trial.checkpoint = Some(sealed),
                 Err(attempt) => self.end(attempt, applier),
             }
-        } else if self.running.as_mut().is_some_and(|running| running.has_stalled(self.shared)) {
+        } else if self.running.as_mut().is_some_and(|running| running.has_stalled(&self.shared)) {
             lock(&self.shared.state.ledger).save_report.problem = Some(SaveProblem::Engine);
             self.retries.report(format_args!(
                 "waits for the function from `prepare_save`, which has written nothing for {:?}; if it hangs, restart \
@@ -346,7 +354,7 @@ impl Saver<'_> {
     }
 
     fn end(&mut self, SaveAttempt(end, why): SaveAttempt, applier: &mut Applier<impl Engine>) {
-        let shared = self.shared;
+        let shared = &*self.shared;
         let mut ledger = lock(&shared.state.ledger);
         let before = ledger.save_report.problem;
         applier.saves.end(shared.now(), end, &mut ledger);
@@ -371,7 +379,7 @@ impl Saver<'_> {
     }
 }
 
-impl Drop for Saver<'_> {
+impl Drop for Saver {
     fn drop(&mut self) {
         // The thread may go on to make the files durable, which needs nothing of the takeover.
         if let Some(running) = &self.running {

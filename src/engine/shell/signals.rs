@@ -2,7 +2,8 @@
 
 use core::sync::atomic::{Ordering, fence};
 use core::task::Waker;
-use std::sync::{Condvar, MutexGuard};
+use std::os::fd::OwnedFd;
+use std::sync::{Arc, Condvar, MutexGuard};
 
 use super::futures::PendingTasks;
 use super::waiters::FateWaiters;
@@ -35,7 +36,17 @@ impl TakeoverSignals {
     }
 
     /// Unlocks the ledger, and wakes all that wait for its news. `due` is empty memory of the calling thread.
-    pub(super) fn publish(&self, mut ledger: MutexGuard<'_, Ledger>, due: &mut Vec<Waker>) {
+    pub(super) fn publish(&self, ledger: MutexGuard<'_, Ledger>, due: &mut Vec<Waker>) {
+        self.publish_except(None, ledger, due);
+    }
+
+    /// Like [`TakeoverSignals::publish`], but spares the watch with this eventfd, whose loop is about to look.
+    pub(super) fn publish_except(
+        &self,
+        except: Option<&Arc<OwnedFd>>,
+        mut ledger: MutexGuard<'_, Ledger>,
+        due: &mut Vec<Waker>,
+    ) {
         let Some(news) = ledger.take_news() else { return };
         let has_log_fates = ledger.wants_log_fates && news.log_fates != DecidedRecords::None;
         drop(ledger);
@@ -44,7 +55,7 @@ impl TakeoverSignals {
         self.log_fates.wake(news.log_fates);
         let has_news = news.fates != DecidedRecords::None || news.has_read || news.has_lead;
         if has_news || has_log_fates {
-            self.watches.signal();
+            self.watches.signal(except);
         }
         if has_news {
             self.tasks.wake(&news, due);

@@ -52,10 +52,10 @@ impl Takeover {
 }
 
 impl Watches {
-    /// Makes all descriptors readable.
-    pub(super) fn signal(&self) {
+    /// Makes all other descriptors readable.
+    pub(super) fn signal(&self, except: Option<&Arc<OwnedFd>>) {
         if self.is_in_use.load(Ordering::Relaxed) {
-            for event in &*lock(&self.events) {
+            for event in lock(&self.events).iter().filter(|event| except.is_none_or(|it| !Arc::ptr_eq(it, event))) {
                 // Only a full counter could fail the write, and then the descriptor is readable already.
                 let _ = rustix::io::write(event, &1_u64.to_ne_bytes());
             }
@@ -69,6 +69,16 @@ impl TakeoverWatch {
         MAY_READ_CLOCK.set(true);
         // The read fails if the descriptor is not readable.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
+    }
+
+    /// Clears the descriptor like [`TakeoverWatch::clear`], and applies the leading engine's safe records on this
+    /// thread. That saves a hand-off between threads: the next commit makes the descriptor readable directly. The loop
+    /// must therefore call this whenever the descriptor is readable. [`Takeover::wait_applying`] has the rules.
+    ///
+    /// Beside a node in another process, the call only clears the descriptor.
+    pub fn apply(&self) {
+        self.clear();
+        self.takeover.0.apply_for_loop(&self.event);
     }
 }
 
@@ -90,6 +100,8 @@ impl Drop for TakeoverWatch {
         let mut events = lock(&watches.events);
         events.retain(|event| !Arc::ptr_eq(event, &self.event));
         watches.is_in_use.store(!events.is_empty(), Ordering::Relaxed);
+        drop(events);
+        self.takeover.0.recall_from_loop();
     }
 }
 

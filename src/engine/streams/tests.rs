@@ -32,6 +32,8 @@ impl StreamPort for SparsePort {
 
     fn poll(&mut self, _: impl FnMut(u64, Outcome)) {}
 
+    fn wake_sealer(&mut self) {}
+
     fn wake_sealer_for_outcome(&mut self, _: bool) -> bool {
         false
     }
@@ -68,7 +70,8 @@ fn port_that_stays_locked_counts_as_a_hung_submit() {
     let port = SparsePort { streams: Weak::new(), requests: 0, seen: Rc::default() };
     let path = SubmitPath::Streams(StreamSet::new([port], options));
     path.open(EPOCH);
-    path.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH, &[b"first"]).unwrap();
+    path.submit(SubmittingThread::AnyThread, ShardId(0), EPOCH, &[b"first"], crate::engine::port::Burst::MayEnd)
+        .unwrap();
     assert!(!gets_stuck(&path), "only the node is slow");
     assert!(path.sharded().unwrap().with_port(0, |_| gets_stuck(&path)));
 }
@@ -95,6 +98,8 @@ impl StreamPort for RecordingPort {
             each(request, outcome);
         }
     }
+
+    fn wake_sealer(&mut self) {}
 
     fn wake_sealer_for_outcome(&mut self, _: bool) -> bool {
         false

@@ -19,8 +19,8 @@ use crate::types::Time;
 /// Events taken per system call. Further ones stay in the kernel.
 const EVENTS_PER_CALL: usize = 256;
 
-/// Event data of the waker. No registration has this value, because generations have 30 bits.
-const WAKER: u64 = u64::MAX;
+/// Event data of the waker's first eventfd. No registration reaches this value, because generations have 30 bits.
+const WAKER: u64 = u64::MAX - 1;
 
 /// Pause after an epoll call without events, if the lane also reads a datagram socket in every turn. It delays
 /// connections by a fraction of their own latency, and saves datagrams the wait for useless calls.
@@ -60,8 +60,8 @@ impl fmt::Debug for Epoll {
 impl Epoll {
     pub(super) fn new(waker: Waker) -> io::Result<Epoll> {
         let epoll = fork::own(|| epoll::create(CreateFlags::CLOEXEC))?;
-        for event in waker.events() {
-            epoll::add(&epoll, event, EventData::new_u64(WAKER), EventFlags::IN | EventFlags::ET)?;
+        for (event, data) in waker.events().into_iter().zip(WAKER..=u64::MAX) {
+            epoll::add(&epoll, event, EventData::new_u64(data), EventFlags::IN | EventFlags::ET)?;
         }
         let (table, events) = (RegistrationTable::default(), Vec::with_capacity(EVENTS_PER_CALL));
         Ok(Epoll { epoll, table, events, parked: Vec::new(), idle_at: None, waker })
@@ -173,8 +173,8 @@ impl Epoll {
         }
         for event in &self.events {
             let (data, flags) = (event.data, event.flags);
-            if data.u64() == WAKER {
-                self.waker.drain();
+            if let Some(which) = data.u64().checked_sub(WAKER) {
+                self.waker.on_event(which as usize);
                 continue;
             }
             if let Some(parked) = self.parked.iter_mut().find(|parked| parked.token.0 == data.u64()) {

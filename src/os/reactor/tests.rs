@@ -453,7 +453,7 @@ fn foreign_changes_to_the_eventfd_never_block_the_lane() {
             let waker = waker.clone();
             move || {
                 // Another process has emptied it after it was reported as readable.
-                waker.drain();
+                waker.on_event(1);
                 // The eventfd is full, and another thread of the node wakes the lane.
                 rustix::io::write(&theirs, &(u64::MAX - 1).to_ne_bytes()).unwrap();
                 assert!(waker.enter_park());

@@ -53,7 +53,7 @@ impl Waker {
     /// sees it at the latest after its [`crate::io::Parker::park`] has returned.
     pub fn wake(&self) {
         if self.shared.state.swap(WOKEN, Ordering::SeqCst) == PARKED {
-            // The write can fail only if the counter is full. The eventfd is then readable and wakes the lane anyway.
+            // Only a full counter could fail the write, and it has 64 bits.
             while rustix::io::write(&self.shared.event, &1u64.to_ne_bytes()) == Err(rustix::io::Errno::INTR) {}
         }
     }
@@ -78,11 +78,13 @@ impl Waker {
         self.shared.state.swap(AWAKE, Ordering::SeqCst);
     }
 
-    /// Empties both eventfds after one was reported as readable.
-    pub(super) fn drain(&self) {
+    /// Handles the report that one of the [events](Waker::events) is readable. Each write causes a new report, so the
+    /// own eventfd is never read. The other one is emptied, because a process may have filled it.
+    pub(super) fn on_event(&self, which: usize) {
+        if which == 0 {
+            return;
+        }
         let mut count = [0u8; 8];
-        // If it is empty or the call is interrupted, the next write still causes a new edge.
-        let _ = rustix::io::read(&self.shared.event, &mut count);
         // Other processes control whether this file blocks, so the call forbids it. Offset -1 is the file's position.
         let into = &mut [IoSliceMut::new(&mut count)];
         let _ = rustix::io::preadv2(&self.shared.shared_event, into, u64::MAX, ReadWriteFlags::NOWAIT);

@@ -485,12 +485,20 @@ fn write(end: &mut LaneEnd, user: &RingUser, parts: &[&[u8]]) -> Result<(), Rese
 }
 
 fn wake_sleeper(region: &RingRegion, user: &RingUser) {
-    let Some(word) = wake::take_sleeper(region) else { return };
+    let Some(word) = wake::take_sleeper(region) else { return wake_caller(region) };
     let _ = match user {
         // Not a private futex, because the sleeper may be in another process. An error is harmless: sleeps time out.
         RingUser::Engine => futex::wake(word, futex::Flags::empty(), 1),
         RingUser::Gateway(event) => rustix::io::write(event, &1_u64.to_ne_bytes()),
     };
+}
+
+fn wake_caller(region: &RingRegion) {
+    match wake::take_caller(region) {
+        None => {}
+        Some((word, wake::CALLER_ASLEEP)) => drop(futex::wake_bitset(word, futex::Flags::empty(), 1, wake::CALLER_BIT)),
+        Some(_) => region.caller_event.signal(),
+    }
 }
 
 impl ClientTransport for RingClientTransport {

@@ -70,6 +70,10 @@ impl StreamPort for SimPort {
         is_wanted && !self.outcomes.is_empty()
     }
 
+    fn wake_sealer(&mut self) {
+        self.has_woken_sealer = true;
+    }
+
     fn poll(&mut self, mut each: impl FnMut(u64, Outcome)) {
         for (request, outcome) in self.outcomes.drain(..) {
             each(request, outcome);

@@ -246,6 +246,11 @@ impl Simulator {
         self.submit_transaction(leader, SHORT_BYTES)?;
         let pause_ns = self.env.borrow_mut().random.below(2 * WRITE_NS);
         self.run_for(pause_ns);
+        self.fail_over(leader, kills_node)
+    }
+
+    /// Kills the leading engine. Returns the time until a transaction of its successor is safe.
+    fn fail_over(&mut self, leader: usize, kills_node: bool) -> Result<u64, String> {
         let killed_ns = self.env.borrow().now_ns;
         self.takeovers.away = Some(leader);
         self.takeovers.kill(&mut self.env.borrow_mut(), leader);
@@ -285,6 +290,43 @@ mod tests {
         let least_ns = (BURST * LONG_BYTES * 8 / 100) as u64 + ROUND_TRIP_NS + WRITE_NS;
         let figures = RackCase::Burst.measure(0, 1).unwrap();
         assert!(figures.max < Duration::from_nanos(least_ns * 6 / 5), "{figures:?}");
+    }
+
+    /// The duration of the slow step, in a rack that counts such steps. The other steps are negligible beside it.
+    const SLOW_NS: u64 = 2 * MS;
+
+    /// Returns the most slow steps in sequence between a leader's death and the first transaction of its successor.
+    fn steps_of_a_failover(kills_node: bool, slow_down: fn(&mut Plan)) -> u64 {
+        let counts = (0..10).map(|seed| {
+            let mut plan = Plan::of_rack(seed);
+            slow_down(&mut plan);
+            let mut rack = Simulator::new(plan, false);
+            let leader = rack.start_rack().unwrap();
+            rack.run_for(10 * SLOW_NS);
+            rack.fail_over(leader, kills_node).unwrap() / SLOW_NS
+        });
+        counts.max().unwrap()
+    }
+
+    #[test]
+    fn failover_takes_four_flushes_in_sequence() {
+        for kills_node in [false, true] {
+            let flushes = steps_of_a_failover(kills_node, |plan| {
+                plan.disk.write_min_ns = SLOW_NS;
+                plan.disk.write_max_ns = SLOW_NS;
+            });
+            assert_eq!(flushes, 4, "kills_node: {kills_node}");
+        }
+    }
+
+    /// The pre-vote, the vote, the no-op, the epoch and the transaction take one each.
+    #[test]
+    fn failover_takes_five_round_trips_in_sequence() {
+        let round_trips = steps_of_a_failover(true, |plan| {
+            plan.net.delay_min_ns = SLOW_NS / 2;
+            plan.net.delay_max_ns = SLOW_NS / 2;
+        });
+        assert_eq!(round_trips, 5);
     }
 
     #[test]

@@ -202,7 +202,7 @@ mod tests {
     use super::*;
     use crate::engine::applier::TakeoverState;
     use crate::engine::locks::lock;
-    use crate::engine::port::SubmittingThread;
+    use crate::engine::port::{Burst, SubmittingThread};
     use crate::engine::shortcut::Shortcut;
     use crate::engine::streams::{StreamOptions, StreamSet};
     use crate::engine::submits::SubmitPath;
@@ -223,8 +223,10 @@ mod tests {
         let mut shortcut = Shortcut::new(Duration::from_nanos(10));
         let mut feed = |now: u64, index: Option<u64>| {
             if let Some(index) = index {
-                replica.watermark =
-                    state.streams.submit(SubmittingThread::AnyThread, STREAM, Epoch(0), &[&[index as u8]]).unwrap();
+                replica.watermark = state
+                    .streams
+                    .submit(SubmittingThread::AnyThread, STREAM, Epoch(0), &[&[index as u8]], Burst::MayEnd)
+                    .unwrap();
                 let id = EntryId { term: Term(1), index: Index(index) };
                 let outcome = Outcome::Committed { id, timestamp: replica.watermark.timestamp };
                 state.streams.for_each_port(|port| {

@@ -6,7 +6,7 @@
 use super::connection::SimPort;
 use crate::engine::SubmitRefusal;
 use crate::engine::bundles::{BundleMemory, BundleOptions, Bundler, PaceOptions, StampedTransaction, StreamLimit};
-use crate::engine::port::{RecordLimits, SubmittingThread};
+use crate::engine::port::{Burst, RecordLimits, SubmittingThread};
 use crate::engine::submits::SubmitPath;
 use crate::sim::environment::Environment;
 use crate::types::{Epoch, ShardId, Stamp};
@@ -92,7 +92,9 @@ impl SimSubmitters {
                     stamp
                 } else {
                     let (head, tail) = bytes.split_at(bytes.len() / 2);
-                    path.submit(SubmittingThread::AnyThread, stream, epoch, &[head, tail]).ok()?
+                    // No thread ends its burst, so the next submit or the leadership must.
+                    let burst = if bytes.len().is_multiple_of(4) { Burst::Continues } else { Burst::MayEnd };
+                    path.submit(SubmittingThread::AnyThread, stream, epoch, &[head, tail], burst).ok()?
                 }
             }
         };
@@ -103,7 +105,7 @@ impl SimSubmitters {
     pub(super) fn run(&mut self, env: &mut Environment, path: &SubmitPath<SimPort>) -> Vec<Submitted> {
         let ppm = prompt_ppm(env);
         for (transaction, bytes) in self.preempted.extract_if(.., |_| env.random.chance(ppm)) {
-            path.bundled().expect("only a bundle has places").write(transaction, &[&bytes]);
+            path.bundled().expect("only a bundle has places").write(transaction, &[&bytes], Burst::MayEnd);
         }
         let mut published = Vec::new();
         for (stream, owner) in (0..).map(ShardId).zip(&mut self.owners) {

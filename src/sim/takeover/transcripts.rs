@@ -28,7 +28,7 @@ use crate::engine::bundles::{BundleOptions, Bundler, PaceOptions, StampedTransac
 use crate::engine::leadership::{Leadership, LeadershipRequest};
 use crate::engine::locks::lock;
 use crate::engine::options::LeadershipOptions;
-use crate::engine::port::{RecordLimits, SubmittingThread};
+use crate::engine::port::{Burst, RecordLimits, SubmittingThread};
 use crate::engine::streams::{StreamOptions, StreamSet};
 use crate::engine::submits::SubmitPath;
 use crate::golden::{self, Scripted};
@@ -183,7 +183,7 @@ impl Script {
             ["preempt", stream, text] => self.preempt(ShardId(number(stream)?), text)?,
             ["resume"] => {
                 let (transaction, text) = self.preempted.pop_front().ok_or("no thread has stopped")?;
-                self.state.streams.bundled().unwrap().write(transaction, &[text.as_bytes()]);
+                self.state.streams.bundled().unwrap().write(transaction, &[text.as_bytes()], Burst::MayEnd);
             }
             ["hang"] => self.is_hung = true,
             ["return"] => self.is_hung = false,
@@ -196,7 +196,13 @@ impl Script {
     }
 
     fn submit(&mut self, stream: ShardId, text: &str) {
-        let submitted = self.state.streams.submit(SubmittingThread::AnyThread, stream, self.epoch, &[text.as_bytes()]);
+        let submitted = self.state.streams.submit(
+            SubmittingThread::AnyThread,
+            stream,
+            self.epoch,
+            &[text.as_bytes()],
+            Burst::MayEnd,
+        );
         self.pending.extend(submitted);
         self.output.push(match submitted {
             Ok(stamp) => format!("{text} gets {stamp}"),

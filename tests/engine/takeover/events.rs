@@ -22,7 +22,7 @@ also_with_bundles!(
     waiters_learn_that_their_records_have_died,
 );
 
-fn is_readable(watch: &TakeoverWatch, timeout: Duration) -> bool {
+pub(super) fn is_readable(watch: &TakeoverWatch, timeout: Duration) -> bool {
     let timeout = Timespec::try_from(timeout).unwrap();
     rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(watch, PollFlags::IN)], Some(&timeout))).unwrap() == 1
 }

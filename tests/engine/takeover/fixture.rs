@@ -1,8 +1,10 @@
 //! Engines that count and checksum their records, on nodes in this process or in others.
 
+use std::collections::HashSet;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Once};
+use std::thread::ThreadId;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -35,6 +37,9 @@ pub(super) struct Observed {
     pub(super) applied: Vec<Stamp>,
     pub(super) streams: Vec<ShardId>,
     pub(super) own: u64,
+    /// The threads that have applied records, and the threads that have ended a tenure or an epoch.
+    pub(super) appliers: HashSet<ThreadId>,
+    pub(super) enders: HashSet<ThreadId>,
     pub(super) led: Vec<Epoch>,
     pub(super) stops: Vec<StopCause>,
     pub(super) ends: Vec<Stamp>,
@@ -115,6 +120,7 @@ impl Engine for Counter {
         assert!(observed.applied.last() < Some(&record.stamp));
         assert!(observed.ends.last().is_none_or(|last| last.epoch < record.stamp.epoch));
         observed.is_trial_due = false;
+        observed.appliers.insert(std::thread::current().id());
         observed.applied.push(record.stamp);
         observed.streams.push(record.stream);
         observed.own += u64::from(record.is_own);
@@ -227,12 +233,14 @@ impl Engine for Counter {
     }
 
     fn stop_leading(&mut self, cause: StopCause) -> io::Result<()> {
+        self.0.lock().unwrap().enders.insert(std::thread::current().id());
         self.0.lock().unwrap().stops.push(cause);
         pass(&self.0, "stop_leading");
         Ok(())
     }
 
     fn epoch_ended(&mut self, last: Stamp) -> io::Result<()> {
+        self.0.lock().unwrap().enders.insert(std::thread::current().id());
         self.0.lock().unwrap().ends.push(last);
         Ok(())
     }
@@ -267,8 +275,7 @@ impl Member {
         Member::with_tables(options, Observed::default())
     }
 
-    pub(super) fn with_tables(mut options: TakeoverOptions, tables: Observed) -> Member {
-        options.spin = Duration::ZERO;
+    pub(super) fn with_tables(options: TakeoverOptions, tables: Observed) -> Member {
         let takeover = Takeover::new(options).unwrap();
         let observed = Arc::new(Mutex::new(tables));
         takeover.start(Counter(Arc::clone(&observed))).unwrap();

@@ -18,6 +18,7 @@ macro_rules! also_with_bundles {
 mod batches;
 mod bundled_nodes;
 mod bundles;
+mod callers;
 mod charters;
 mod checkpoints;
 mod cores;

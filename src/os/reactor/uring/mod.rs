@@ -298,7 +298,7 @@ impl Uring {
                     completions.push_back(DiskCompletion { operation: user_data as u32, result: entry.result() })
                 }
                 KIND_WAKER => {
-                    waker.drain();
+                    waker.on_event((user_data & !KIND_MASK) as usize);
                     *woken = true;
                     if !cqueue::more(entry.flags()) {
                         rearm.push(user_data);

@@ -64,12 +64,8 @@ pub(crate) fn serve(config: &Path, outstanding: u32) -> Result<CommandResult, Co
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
         .map_err(CommandError::context("asking the kernel for a signal when the demo ends"))?;
     let config = Config::load(config).map_err(CommandError::new)?;
-    let shares_cores = config.cpu.shared;
     let node = Node::start(config).map_err(CommandError::new)?;
-    let mut options = node.takeover_options();
-    if shares_cores {
-        options.spin = Duration::ZERO;
-    }
+    let options = node.takeover_options();
     let streams = options.streams;
     let takeover = Takeover::new(options).map_err(CommandError::new)?;
     let engine = BankEngine(Arc::new(Mutex::new(Books::new())));
@@ -99,7 +95,7 @@ impl Teller {
                 await_order()?;
                 is_open = false;
             }
-            watch.clear();
+            watch.apply();
             if let Some(failure) = self.takeover.failure() {
                 return Err(CommandError::new(failure));
             }
@@ -121,13 +117,14 @@ impl Teller {
         while self.pending.len() < self.outstanding {
             let id = u64::from(epoch.0) << COUNT_BITS | self.submitted;
             let stream = ShardId((id % u64::from(self.streams)) as u32);
-            match self.takeover.try_submit(stream, epoch, &[bytemuck::bytes_of(&Transfer::with_id(id))]) {
+            match self.takeover.try_submit_more(stream, epoch, &[bytemuck::bytes_of(&Transfer::with_id(id))]) {
                 Ok(stamp) => self.pending.push_back(PendingTransfer { id, stamp, begun }),
                 Err(SubmitRefusal::Busy | SubmitRefusal::NotLeading) => break,
                 Err(refusal) => return Err(CommandError::new(refusal)),
             }
             self.submitted += 1;
         }
+        self.takeover.send_submitted();
         Ok(())
     }
 
