@@ -242,7 +242,7 @@ impl ShardSurvey {
     /// nothing of the shard, and no leader would accept a record.
     fn give_up_last_record<P: Platform>(&mut self, shard: &mut Shard, cx: &mut Context<P>) {
         let Some(lost) = shard.writer.missing_entry(&cx.log) else { return };
-        let lacks = |_, sketch: &LogSketch| sketch.lacks_last_record || sketch.lacks_index(lost);
+        let lacks = |_, sketch: &LogSketch| sketch.lacks_record(lost);
         if self.answers.missing(&shard.surveyor(cx), lacks).is_empty() {
             shard.writer.give_up(lost);
             self.note(SurveyBranch::LastRecordGivenUp, true);

@@ -1,10 +1,17 @@
 //! Entries that a node cannot read, as its sketch names them. They tell a peer whether any node has the last record of
 //! a shard's writer.
 
-use crate::log::shards::sketch::LogSketch;
+use crate::log::shards::sketch::{LogSketch, ROWS_MAX};
 use crate::types::Index;
 
 impl LogSketch {
+    /// Returns whether the node cannot help the search for a writer over this entry. The node's own search may have
+    /// stopped at another entry, so that counts only where the sketch cannot name the lost entry.
+    pub(crate) fn lacks_record(&self, index: Index) -> bool {
+        let is_unlisted = self.lost.len() >= ROWS_MAX || self.before().is_some_and(|before| before.index >= index);
+        self.lacks_index(index) || self.lacks_last_record && is_unlisted
+    }
+
     /// Returns whether the node can read no entry with this index.
     pub(crate) fn lacks_index(&self, index: Index) -> bool {
         let is_lost = self.lost.iter().any(|run| (run.first..=run.last).contains(&index.0));
@@ -41,6 +48,13 @@ mod tests {
     fn node_lacks_its_lost_entries_and_the_entries_after_its_log() {
         let damaged = sketch(&[1, 2, 2], &[2]);
         assert_eq!([1, 2, 3, 4].map(|index| damaged.lacks_index(Index(index))), [false, true, false, true]);
+    }
+
+    #[test]
+    fn node_whose_search_has_stopped_elsewhere_still_has_the_record() {
+        let mut stopped = sketch(&[1, 1, 1], &[2]);
+        stopped.lacks_last_record = true;
+        assert_eq!([1, 2, 3].map(|index| stopped.lacks_record(Index(index))), [false, true, false]);
     }
 
     #[test]

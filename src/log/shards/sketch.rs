@@ -42,7 +42,7 @@ const TERMS_PER_START: u64 = 64 * LOST_TERMS_MAX;
 const RUNS_MAX: usize = u16::MAX as usize;
 
 /// Maximum number of members, and of lost runs, in an encoded sketch.
-const ROWS_MAX: usize = 4096;
+pub(super) const ROWS_MAX: usize = 4096;
 
 const _: () = assert!(
     RUNS_MAX * size_of::<TermRun>() + ROWS_MAX * (size_of::<TermMembers>() + size_of::<LostRun>())
