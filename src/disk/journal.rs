@@ -4,8 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::direct_io::disk_error;
@@ -28,7 +29,7 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct JournalFiles {
     paths: [PathBuf; 2],
-    files: Vec<File>,
+    files: Vec<Arc<File>>,
 }
 
 impl JournalFiles {
@@ -39,7 +40,7 @@ impl JournalFiles {
         for (path, content) in journal.paths.clone().iter().zip(&mut contents) {
             match open_copy(path) {
                 Ok((file, bytes)) => {
-                    journal.files.push(file);
+                    journal.files.push(Arc::new(file));
                     *content = bytes;
                 }
                 Err(error) => {
@@ -53,20 +54,29 @@ impl JournalFiles {
 
     /// Writes both copies durably.
     fn write(&mut self, write: &JournalWrite) -> Result<(), DiskError> {
+        if self.files.is_empty() {
+            return Ok(());
+        }
         let [first, second] = write.order;
-        let written = thread::scope(|scope| {
-            let spawn = || thread::Builder::new().spawn_scoped(scope, || self.write_copy(second, write)).ok();
-            let helper = write.is_parallel.then(spawn).flatten();
-            self.write_copy(first, write)?;
-            helper.map_or_else(|| self.write_copy(second, write), |it| it.join().expect("a write does not panic"))
-        });
-        written.or_else(|error| self.give_up(error))
+        let helper = write.is_parallel.then(|| self.spawn_write(second, write)).flatten();
+        let write_here = |copy: usize| write_durably(&self.files[copy], write.offset, &write.bytes);
+        let first_result = write_here(first);
+        let second_result = match helper {
+            Some(helper) => helper.join().expect("a write does not panic"),
+            None if first_result.is_ok() => write_here(second),
+            None => Ok(()),
+        };
+        let results = [(first, first_result), (second, second_result)];
+        let Some((copy, Err(error))) = results.into_iter().find(|(_, result)| result.is_err()) else { return Ok(()) };
+        self.give_up(disk_error("write the journal", self.paths[copy].display(), error))
     }
 
-    fn write_copy(&self, copy: usize, write: &JournalWrite) -> Result<(), DiskError> {
-        let Some(file) = self.files.get(copy) else { return Ok(()) };
-        let written = file.write_all_at(&write.bytes, write.offset as u64).and_then(|()| file.sync_data());
-        written.map_err(|error| disk_error("write the journal", self.paths[copy].display(), error))
+    /// Writes one copy on another thread, if the system has a thread left.
+    fn spawn_write(&self, copy: usize, write: &JournalWrite) -> Option<JoinHandle<io::Result<()>>> {
+        let file = Arc::clone(&self.files[copy]);
+        let offset = write.offset;
+        let bytes = write.bytes.clone();
+        crate::os::thread::spawn("plimsoll-vote", move || write_durably(&file, offset, &bytes)).ok()
     }
 
     /// Returns the next write, or `None` if the disk is being dropped. Checks the copies meanwhile.
@@ -106,6 +116,11 @@ impl JournalFiles {
         log(Level::Warning, format_args!("{cause}. {effect}. Make room, and restart the node"));
         Ok(())
     }
+}
+
+fn write_durably(file: &File, offset: usize, bytes: &[u8]) -> io::Result<()> {
+    file.write_all_at(bytes, offset as u64)?;
+    file.sync_data()
 }
 
 fn open_copy(path: &Path) -> io::Result<(File, Vec<u8>)> {
@@ -245,13 +260,13 @@ mod tests {
         let directory = temp_dir();
         let paths = ["a", "b"].map(|name| directory.path().join(name));
         let (mut files, _) = JournalFiles::open(paths.clone()).unwrap();
-        files.files[1] = File::open(&paths[1]).unwrap();
+        files.files[1] = File::open(&paths[1]).unwrap().into();
         for offset in [0, 4096] {
             assert!(files.write(&write(offset, b"first")).unwrap_err().location.ends_with("/b"));
         }
         assert!(paths.iter().all(|path| path.exists()));
 
-        files.files[1] = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        files.files[1] = OpenOptions::new().write(true).open("/dev/full").unwrap().into();
         files.write(&write(0, b"first")).unwrap();
         files.write(&write(0, b"second")).unwrap();
         assert!(paths.iter().all(|path| !path.exists()));

@@ -8,8 +8,8 @@
 //! leader's appends with its own term, which makes the leader step down ([`super::follower`]). A node that asks for a
 //! pre-vote in too low a term learns the higher one from the answer.
 //!
-//! *Durable first.* A voter reports its vote once that is durable, and a candidate counts the votes once its own vote is
-//! durable. No message names a term above the durable one, except a pre-vote and a request for votes, which promise
+//! *Durable first.* A voter reports its vote once that is durable, and a candidate counts the votes once its own vote
+//! is durable. No message names a term above the durable one, except a pre-vote and a request for votes, which promise
 //! nothing. A request needs only durable entries: a candidate that crashes may use the same grants again.
 //!
 //! *Waits.* On a busy machine, the wait for a leader or for votes grows. The wait after a pre-vote does not: another

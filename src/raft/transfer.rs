@@ -1,6 +1,7 @@
 //! Leadership transfer (Ongaro's thesis, 3.10). The leader rejects proposals, waits until the target has caught up, and
 //! asks it to start an election at once. If the target does not lead within an election timeout, this leader continues.
-//! A leader whose journal is slow waits longer.
+//! A leader whose journal is slow waits longer. A target whose disk hangs after its request for votes ends this
+//! leadership, and another election follows.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;

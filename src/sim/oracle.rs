@@ -64,7 +64,7 @@ struct ObservedShard {
     before_first: Index,
     /// The last entry with members that was committed and durable on this node.
     members: Index,
-    /// The highest term that the node has sent, over all restarts. Requests for votes promise nothing, and do not count.
+    /// The highest term that the node has sent, over all restarts. Requests for votes do not count.
     announced_term: Term,
     /// The last term in which the node has requested votes, as far as it still has that term.
     requested_term: Term,

@@ -130,7 +130,7 @@ impl<D: Disk> Log<D> {
     /// each shard that may have had an entry gets a [lost](Charter::is_lost) charter.
     ///
     /// Updates the votes in `recovered`. Returns the number of shards that the copies have covered. If the log has a
-    /// vote that the journal lacks, this blocks until the journal has it, because the node may promise it at once.
+    /// vote that a copy lacks, this blocks until both copies have it, because the node may promise it at once.
     #[cfg_attr(not(any(feature = "node", feature = "sim")), allow(dead_code))]
     pub(crate) fn open_journal(
         &mut self,
@@ -139,7 +139,7 @@ impl<D: Disk> Log<D> {
     ) -> Result<usize, DiskError> {
         let journal = self.writer.journal_mut();
         let covered = journal.open(copies, &mut self.shards);
-        let lacks_vote = self.shards.logs.iter().enumerate().any(|(position, log)| journal.lacks_vote(position, log));
+        let is_behind = journal.is_behind(&self.shards);
         for (position, (log, shard)) in self.shards.logs.iter_mut().zip(recovered).enumerate() {
             if let Some(vote) = journal.restored_vote(position, log) {
                 log.vote = vote;
@@ -151,7 +151,7 @@ impl<D: Disk> Log<D> {
             journal.catch_up(position, log);
             journal.cover(position, log);
         }
-        if lacks_vote {
+        if is_behind {
             self.writer.write_journal_blocking(&mut self.disk, &self.shards)?;
         }
         self.write_journal();

@@ -108,7 +108,7 @@ pub(super) fn precedes(vote: Vote, other: Vote) -> bool {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ShardFacts {
-    /// No batch that the log has ever written has a later vote.
+    /// No batch that the log has reported as durable has a later vote.
     pub(super) vote: Vote,
     /// For each term, the first index from which the journal knows it, and the term of the previous entry.
     starts: BTreeMap<Term, (Index, Term)>,

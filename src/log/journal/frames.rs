@@ -14,8 +14,8 @@
 //!        31  kind       u8   1: snapshot; 2: addition
 //!        32  len_bytes  u64  of the facts, in the format of `facts.rs`
 //! ```
-//! Little-endian. Both copies get the same writes. A frame that changes one sector goes to both at once, because a crash
-//! cannot split it. Other frames go to one copy after the other. A snapshot overwrites a whole copy.
+//! Little-endian. Both copies get the same writes. A frame that changes one sector goes to both at once, because a
+//! crash cannot split it. Other frames go to one copy after the other. A snapshot overwrites a whole copy.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -64,6 +64,8 @@ pub(super) struct LogJournal {
     /// The order in which the copies are written. The copy that reaches furthest by itself comes last, so that a crash
     /// tears it only after the other copy is whole.
     order: [usize; 2],
+    /// Whether a start has found two usable copies, of which one lacks the last frames.
+    has_lagging_copy: bool,
     /// The length of each copy.
     len_bytes: usize,
 }
@@ -83,6 +85,7 @@ impl LogJournal {
             number: 0,
             offset: 0,
             order: [0, 1],
+            has_lagging_copy: false,
             len_bytes: 0,
         }
     }
@@ -95,6 +98,7 @@ impl LogJournal {
         let [first, second] = copies.map(|copy| frames::readable_through(&self.owner, copy));
         self.number = number;
         self.order = if first >= second { [1, 0] } else { [0, 1] };
+        self.has_lagging_copy = first.zip(second).is_some_and(|(first, second)| first != second);
         self.len_bytes = copies[0].len().max(copies[1].len());
         self.shards.resize(shards.logs.len(), None);
         let is_whole = facts.is_some_and(|facts| self.replay(&facts, shards));
@@ -114,8 +118,13 @@ impl LogJournal {
         Some(Vote { term: facts.vote.term, candidate: facts.vote.candidate.map(|_| NodeId(self.owner.node)) })
     }
 
+    /// Returns whether a copy that has just opened may lack a vote of the log.
+    pub(super) fn is_behind(&self, shards: &Shards) -> bool {
+        self.has_lagging_copy || shards.logs.iter().enumerate().any(|(position, log)| self.lacks_vote(position, log))
+    }
+
     /// Returns whether the journal covers the shard, and the log has a later vote.
-    pub(super) fn lacks_vote(&self, position: usize, log: &ShardLog) -> bool {
+    fn lacks_vote(&self, position: usize, log: &ShardLog) -> bool {
         self.shards[position].as_ref().is_some_and(|facts| precedes(facts.vote, log.vote))
     }
 
@@ -311,8 +320,11 @@ impl LogJournal {
                 (None, _) => {}
             }
         }
-        let mut earlier_votes = (0..shards.logs.len()).filter(|position| !shards.has_last_vote(*position));
-        if !bytes.is_empty() || earlier_votes.any(|position| self.lacks_vote(position, &shards.logs[position])) {
+        let is_older = |(facts, log): (&Option<ShardFacts>, &ShardLog)| {
+            let earlier = shards.earlier_votes.get(&log.shard).unwrap_or(&log.vote);
+            facts.as_ref().is_some_and(|facts| precedes(facts.vote, *earlier))
+        };
+        if !bytes.is_empty() || self.shards.iter().zip(&shards.logs).any(is_older) {
             self.shards.fill(None);
             return false;
         }

@@ -23,6 +23,9 @@ use crate::log::write::batch_writer::{BatchWriter, Placement};
 use crate::log::write::head::{COPY_BYTES, Priority, WriteHead};
 use crate::types::KeepRule;
 
+/// A rewrite of less than this part of a segment waits for no checkpoint, because the wait would cost more.
+const SPARED_DIVISOR: u64 = 8;
+
 impl SpaceKeeper {
     /// Counts a heartbeat, and allows rewrites.
     pub(in crate::log) fn review(&mut self, head: &WriteHead) {
@@ -128,7 +131,7 @@ impl SpaceKeeper {
         let awaits_checkpoint =
             |log: &ShardLog| log.retention.rule() == KeepRule::Checkpointed && log.last_needed_in(segment).is_some();
         rewrites.is_sparing = has_garbage
-            && required.is_some()
+            && required.is_some_and(|bytes| bytes >= head.segment_bytes / SPARED_DIVISOR)
             && rewrites.oldest_at_checkpoint.is_some_and(|outlasting| outlasting != segment)
             && rewrites.spared_reviews < SPARING_REVIEWS
             && shards.logs.iter().any(awaits_checkpoint);

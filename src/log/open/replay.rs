@@ -84,6 +84,7 @@ impl<'d, D: SegmentSource> LogReplay<'d, D> {
                 && self.scanner.skip_indexed(&mut self.shards, &mut self.indexes, trust)?
             {
                 self.is_last_indexed = true;
+                self.shards.earlier_votes.clear();
                 continue;
             }
             match self.scanner.step().map_err(OpenError::Disk)? {
@@ -282,7 +283,7 @@ fn replay_records<'a>(
     let (mut copies_left, mut committed) = (0, 0);
     shards.begins_late |= header.version >= REWRITTEN_LOG;
     shards.has_writers |= header.version >= NUMBERED_LOG;
-    shards.last_votes.clear();
+    shards.earlier_votes.clear();
     for record in records {
         let entry = record.map_err(|malformed| corrupt(place, malformed))?;
         let RecordRef { header: record, payload } = entry;
@@ -303,7 +304,7 @@ fn replay_records<'a>(
         copies_left -= u64::from(is_copy);
         log.note_predecessor(&record, 0);
         if record.term > log.vote.term.0 || record.kind() == Some(RecordKind::Vote) && record.as_vote() != log.vote {
-            shards.last_votes.insert(log.shard);
+            shards.earlier_votes.entry(log.shard).or_insert(log.vote);
         }
         match record.kind() {
             Some(RecordKind::Vote) => {

@@ -18,7 +18,7 @@ pub(super) mod term_tree;
 mod unlinked;
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -482,8 +482,8 @@ pub(in crate::log) struct Shards {
     pub(in crate::log) is_restarted: bool,
     /// The holes that recovery has met, ascending. Each lies in one segment.
     pub(in crate::log) holes: Vec<Range<LogPosition>>,
-    /// The shards whose term or vote has risen in the last replayed batch.
-    pub(in crate::log) last_votes: BTreeSet<ShardId>,
+    /// The votes before the last replayed batch, of the shards whose term or vote that batch may have raised.
+    pub(in crate::log) earlier_votes: BTreeMap<ShardId, Vote>,
     /// Whether recovery adds the shards that it meets.
     pub(in crate::log) adds_shards: bool,
 }
@@ -500,13 +500,9 @@ impl Shards {
             replaced_from: None,
             is_restarted: false,
             holes: Vec::new(),
-            last_votes: BTreeSet::new(),
+            earlier_votes: BTreeMap::new(),
             adds_shards: false,
         }
-    }
-
-    pub(in crate::log) fn has_last_vote(&self, position: usize) -> bool {
-        self.last_votes.contains(&self.logs[position].shard)
     }
 
     /// Prepares for an entry that recovery has read at `place`. If the log begins late, any entry can be a shard's

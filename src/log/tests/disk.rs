@@ -59,6 +59,8 @@ pub(crate) struct MemDisk {
     pub(crate) journal: Vec<u8>,
     /// The journal's write in flight.
     pub(crate) journal_write: Option<crate::io::JournalWrite>,
+    /// The journal's last blocking write.
+    pub(crate) blocking_write: Option<crate::io::JournalWrite>,
     /// Whether a poll finishes that write.
     pub(crate) writes_journal: bool,
 }
@@ -87,6 +89,7 @@ impl MemDisk {
             read_bytes: 0,
             journal: Vec::new(),
             journal_write: None,
+            blocking_write: None,
             writes_journal: true,
         }
     }
@@ -205,7 +208,8 @@ impl Disk for MemDisk {
 
     fn write_journal_blocking(&mut self, write: crate::io::JournalWrite) -> Result<(), DiskError> {
         assert_eq!(write.offset, 0, "a start writes a snapshot");
-        self.journal = write.bytes;
+        self.journal.clone_from(&write.bytes);
+        self.blocking_write = Some(write);
         Ok(())
     }
 

@@ -170,6 +170,10 @@ fn start_overwrites_the_only_whole_copy_last() {
     let stale = &journal[..4 * BLOCK];
     for (copies, order) in [([&journal, stale], [1, 0]), ([stale, &journal], [0, 1])] {
         let (log, _) = open_with_journal(image.clone(), copies);
+        assert_eq!(log.disk().blocking_write.as_ref().unwrap().order, order, "the lagging copy may lack a vote");
+    }
+    for (copies, order) in [([&journal[..], &[]], [1, 0]), ([&[], &journal[..]], [0, 1])] {
+        let (log, _) = open_with_journal(image.clone(), copies);
         assert_eq!(log.disk().journal_write.as_ref().unwrap().order, order);
     }
 }
@@ -284,9 +288,13 @@ fn journal_that_lacks_a_vote_before_the_last_batch_is_outdated() {
     let stale = log.disk().journal.clone();
     log.disk_mut().writes_journal = true;
     written_by(&mut log, elect);
-    written_by(&mut log, |log| _ = append(log, 1, 2, b"later"));
-    let (mut next, mut shards) = open_with_peers(log.disk().image.clone(), &BufferPool::new(4)).unwrap();
-    assert_eq!(next.open_journal([&stale; 2], &mut shards).unwrap(), 0);
+    let batches: [fn(&mut Log<MemDisk>); 2] =
+        [|log| _ = append(log, 1, 2, b"later"), |log| log.append_vote(SHARD, vote(3, 1))];
+    for batch in batches {
+        written_by(&mut log, batch);
+        let (mut next, mut shards) = open_with_peers(log.disk().image.clone(), &BufferPool::new(4)).unwrap();
+        assert_eq!(next.open_journal([&stale; 2], &mut shards).unwrap(), 0);
+    }
 }
 
 #[test]
@@ -371,7 +379,7 @@ fn journal_with_a_damaged_copy_survives_starts_that_crash_in_a_row() {
         for start in 0..5 {
             let (log, shards) = open_with_journal(image.clone(), [&copies[0], &copies[1]]);
             assert!(log.is_journaled(SHARD), "seed {seed}, start {start}");
-            let write = log.disk().journal_write.as_ref().unwrap();
+            let write = log.disk().journal_write.as_ref().or(log.disk().blocking_write.as_ref()).unwrap();
             let [mut torn, second] = write.order;
             if random.chance(200_000) {
                 copies[torn].clone_from(&write.bytes);

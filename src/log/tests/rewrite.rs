@@ -95,15 +95,23 @@ pub(super) fn sample() -> (Log<MemDisk>, Vec<Entry>) {
     (log, entries)
 }
 
+/// Returns a log with this number of an engine's records, whose last checkpoint has freed an earlier segment.
+fn with_unsaved_records(count: usize) -> Log<MemDisk> {
+    let mut log = start(Image::default());
+    log.set_rule(QUIET, crate::types::KeepRule::Checkpointed);
+    append_quiet(&mut log, 700);
+    log.set_saved(QUIET, Index(1));
+    consume_segments(&mut log, 2);
+    for _ in 0..count {
+        append_quiet(&mut log, 1900);
+    }
+    log
+}
+
 #[test]
 fn records_of_an_engine_are_rewritten_only_if_no_checkpoint_comes() {
     for has_checkpoint in [true, false] {
-        let mut log = start(Image::default());
-        log.set_rule(QUIET, crate::types::KeepRule::Checkpointed);
-        append_quiet(&mut log, 700);
-        log.set_saved(QUIET, Index(1));
-        consume_segments(&mut log, 2);
-        append_quiet(&mut log, 700);
+        let mut log = with_unsaved_records(8);
         for _ in 0..10_000 {
             turn(&mut log);
             if log.room_for(2000).is_ok() {
@@ -112,13 +120,20 @@ fn records_of_an_engine_are_rewritten_only_if_no_checkpoint_comes() {
         }
         assert_eq!((log.room_for(2000), log.space().rewritten_bytes()), (Err(NoRoom::Busy), 0));
         if has_checkpoint {
-            log.set_saved(QUIET, Index(2));
+            log.set_saved(QUIET, Index(9));
         } else {
             (0..20).for_each(|_| log.review_space());
         }
         consume_segments(&mut log, SEGMENTS);
         assert_eq!(log.space().rewritten_bytes() == 0, has_checkpoint);
     }
+}
+
+#[test]
+fn short_rewrite_waits_for_no_checkpoint() {
+    let mut log = with_unsaved_records(1);
+    consume_segments(&mut log, SEGMENTS);
+    assert!(log.space().rewritten_bytes() > 0);
 }
 
 #[test]

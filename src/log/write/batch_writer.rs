@@ -54,7 +54,7 @@ enum Health {
 
 /// The batches of a log, from their first record until they leave memory. Only the files of [`super`] see its fields.
 ///
-/// The disk gets the batches in the order of their sequences, and each only after the journal has its facts.
+/// The disk gets the batches in the order of their sequences, and none while the journal holds it back.
 #[derive(Debug)]
 pub(crate) struct BatchWriter {
     pub(super) head: WriteHead,

@@ -51,7 +51,7 @@ pub(super) struct Node {
 pub(super) struct Envelope {
     pub(super) from: u32,
     pub(super) to: u32,
-    message: Message,
+    pub(super) message: Message,
     items: Vec<Item>,
 }
 
