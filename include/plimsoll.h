@@ -77,6 +77,7 @@
  *  - The library's threads block all signals except those of faults, such as SIGSEGV. Callbacks of a takeover and of
  *    the log run on these threads. A child that a callback forks has the program's signal mask again. A program that
  *    a callback starts with posix_spawn, system or popen inherits the blocked signals.
+ *  - Callbacks within plimsoll_takeover_wait_applying and plimsoll_watch_apply have their caller's signal mask instead.
  *
  * Forks:
  *  - The program may fork at any time, also in a callback. The parent's handles keep working.
@@ -528,14 +529,14 @@ typedef struct plimsoll_safe_record {
     bool is_own;
 } plimsoll_safe_record;
 
-// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
-// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
-// failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or with null. Any other
-// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
-// longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
-// exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
-// with `apply_batch` of plimsoll_engine_extras. Callbacks submit with plimsoll_takeover_try_submit, because a full
-// log waits for `save`.
+// The functions that an engine supplies. They run one at a time, by default on one thread of the library; only
+// `write_view` runs beside them. Each returns null on success, or else a text that says what failed; the library
+// copies it at once. A failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or
+// with null. Any other failure ends the takeover, and another engine takes over. Another engine also takes over if a
+// callback runs for longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four
+// times as long. An exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and
+// `apply` may be null with `apply_batch` of plimsoll_engine_extras. Callbacks submit with
+// plimsoll_takeover_try_submit, because a full log waits for `save`.
 typedef struct plimsoll_engine {
     // The structure's size in the caller's program. Later versions may add fields at its end.
     size_t size_bytes;
@@ -1123,7 +1124,8 @@ plimsoll_status plimsoll_watch_clear(const struct plimsoll_watch *watch);
 
 // Clears the descriptor like plimsoll_watch_clear, and applies the leading engine's safe records on this thread, by
 // the rules of plimsoll_takeover_wait_applying. The next commit then makes the descriptor readable directly, so call
-// this whenever the descriptor is readable. Beside a node in another process, the call only clears the descriptor.
+// this whenever the descriptor is readable. In a callback, and beside a node in another process, the call only clears
+// the descriptor.
 plimsoll_status plimsoll_watch_apply(const struct plimsoll_watch *watch);
 
 // Closes the watch's descriptor, and frees the handle; null is allowed. No other thread may use the watch: this is not

@@ -51,9 +51,9 @@ class SafeBatch {
     size_t count_;
 };
 
-/// The functions that an engine supplies. One thread of the library calls them, one at a time. An exception ends the
-/// takeover, with its text as the reason, and another engine takes over. But a failed checkpoint is tried again, and a
-/// failed `load` is repeated with an earlier checkpoint or with empty tables.
+/// The functions that an engine supplies. They run one at a time, by default on one thread of the library. An exception
+/// ends the takeover, with its text as the reason, and another engine takes over. But a failed checkpoint is tried
+/// again, and a failed `load` is repeated with an earlier checkpoint or with empty tables.
 class Engine {
   public:
     Engine() = default;

@@ -67,6 +67,13 @@ impl<P: StreamPort> TakeoverState<P> {
         self.progress.cut_off();
     }
 
+    /// Whether the applier must not be used again. It may have skipped records.
+    #[cfg(feature = "client")]
+    #[inline]
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.progress.is_cut_off()
+    }
+
     /// Notes the applier's next work.
     pub(crate) fn begin(&self, task: ApplierTask) {
         self.count_step();

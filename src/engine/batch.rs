@@ -82,6 +82,12 @@ impl ApplyProgress {
         self.is_cut_off.store(true, Ordering::Relaxed);
     }
 
+    #[cfg(feature = "client")]
+    #[inline]
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
+    }
+
     pub(super) fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed) + self.records()
     }

@@ -37,6 +37,8 @@ pub(super) struct SubmitBrake {
     slow_spares: NodeSet,
     /// The least time between two records for the spares' sake, or 0.
     interval_ns: u64,
+    /// Whether the spares or the log ask for an interval.
+    has_interval: bool,
     review_at: Time,
     /// The allowance has got the records for the time up to here.
     refilled_to: Time,
@@ -81,7 +83,7 @@ impl SubmitBrake {
 
     /// Whether the engine has used up its allowance a moment ago.
     pub(super) fn is_braking(&self, now: Time) -> bool {
-        self.interval_ns > 0 && now < self.delays_until
+        self.has_interval && now < self.delays_until
     }
 
     /// Adjusts the allowance. `submitted` is `None` outside of a tenure. Call it at least once in a tick.
@@ -94,6 +96,7 @@ impl SubmitBrake {
         allowance: &SubmitAllowance,
     ) {
         let Some(mark) = submitted else {
+            self.has_interval = false;
             self.marks.clear();
             self.unbraked_ns.clear();
             self.slow_spares = NodeSet::default();
@@ -156,6 +159,7 @@ impl SubmitBrake {
     }
 
     fn refill(&mut self, now: Time, interval_ns: u64, options: &LeadershipOptions, allowance: &SubmitAllowance) {
+        self.has_interval = interval_ns > 0;
         let Some(due) = (now.since(self.refilled_to).as_nanos() as u64).checked_div(interval_ns) else {
             self.refilled_to = now;
             allowance.change(|_| UNLIMITED);
@@ -163,7 +167,7 @@ impl SubmitBrake {
         };
         self.refilled_to = self.refilled_to.plus(Duration::from_nanos(due * interval_ns));
         let most = (options.long_pause().as_nanos() as u64).div_ceil(interval_ns);
-        if allowance.change(|left| left.saturating_add(due).min(most)) == 0 && interval_ns == self.interval_ns {
+        if allowance.change(|left| left.saturating_add(due).min(most)) == 0 {
             self.delays_until = now.plus(options.patience);
         }
     }

@@ -1,22 +1,21 @@
 //! Measures how fast the log fills, and slows the leading engine if its checkpoints cannot keep up.
 //!
-//! A *shortage* lasts from the time at which the log is used beyond [`SHORT_PERMILLE`] until a checkpoint frees a part
-//! of it. The next shortage is expected to last as long as the last one, and the leader spreads its remaining room over
-//! that time. If a checkpoint is later than that, the leader slows down further, but the log still fills in the end.
+//! The slowdown depends only on the use of the log. It grows steadily from [`BRAKE_FROM_PERMILLE`] to
+//! [`BRAKE_FULL_PERMILLE`] and no further, so the log still fills in the end if no checkpoint comes.
 
 use core::time::Duration;
 
 use super::options::LeadershipOptions;
-use crate::limits::{CHECKPOINT_FROM_PERMILLE, CHECKPOINT_OVERDUE_PERMILLE};
+use crate::limits::CHECKPOINT_FROM_PERMILLE;
 use crate::types::Time;
 
 /// More than a segment of the shortest log, so that a checkpoint can free something.
-const SHORT_PERMILLE: u16 = 400;
+const BRAKE_FROM_PERMILLE: u16 = 550;
 
-/// The room that the leader always counts on.
-const ROOM_PERMILLE_MIN: u16 = 50;
+/// Well before a checkpoint is overdue, because the leader would then pause for a checkpoint of its own.
+const BRAKE_FULL_PERMILLE: u16 = 650;
 
-/// The leader keeps at least this part of the rate that it had before the shortage.
+/// The leader keeps at least this part of the highest rate that it has had before the slowdown.
 const SLOWDOWN_MAX: f64 = 16.0;
 
 /// The least growth of a sample, and the growth between two looks at the use of a log that grows fast.
@@ -47,13 +46,12 @@ pub(super) struct FillMeter {
     written_permille: u64,
     /// The beginning of the present sample of the growth.
     sample: Option<FillSample>,
-    /// The time and the records for one thousandth, in the last sample.
+    /// The time for one thousandth, in the last sample.
     permille_time: Option<Duration>,
-    permille_records: f64,
-    /// The time for one thousandth in the last sample outside a shortage.
-    unbraked_time: Duration,
-    short_since: Option<Time>,
-    last_shortage: Duration,
+    /// The least mean time for a record in the samples before the slowdown.
+    record_ns: Option<f64>,
+    /// Whether that time is from before the last checkpoint, so that the next such sample replaces it.
+    is_record_time_old: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -87,17 +85,16 @@ impl FillMeter {
         let rise = u32::from(used_permille.saturating_sub(begun.used_permille));
         if used_permille < before {
             self.sample = Some(next);
-            self.last_shortage = self.short_since.take().map_or(Duration::ZERO, |since| now.since(since));
+            self.is_record_time_old = true;
         } else if rise >= LOOK_PERMILLE {
             self.sample = Some(next);
-            let permille_time = *self.permille_time.insert(now.since(begun.at) / rise);
-            self.permille_records = records.saturating_sub(begun.records) as f64 / f64::from(rise);
-            if self.short_since.is_none() {
-                self.unbraked_time = permille_time;
+            let passed = now.since(begun.at);
+            self.permille_time = Some(passed / rise);
+            if records > begun.records && (begun.used_permille < BRAKE_FROM_PERMILLE || self.record_ns.is_none()) {
+                let record_ns = passed.as_nanos() as f64 / (records - begun.records) as f64;
+                let known = self.record_ns.filter(|_| !core::mem::take(&mut self.is_record_time_old));
+                self.record_ns = Some(known.map_or(record_ns, |known| known.min(record_ns)));
             }
-        }
-        if used_permille >= SHORT_PERMILLE && self.permille_time.is_some() {
-            self.short_since.get_or_insert(now);
         }
     }
 
@@ -119,13 +116,11 @@ impl FillMeter {
     }
 
     /// Returns the least time between two records, or 0.
-    pub(super) fn interval_ns(&self, now: Time) -> u64 {
-        let Some(since) = self.short_since.filter(|_| self.permille_records > 0.0) else { return 0 };
-        let passed = now.since(since);
-        let remaining = self.last_shortage.saturating_sub(passed).max(passed / 2);
-        let room = CHECKPOINT_OVERDUE_PERMILLE.saturating_sub(self.used_permille).max(ROOM_PERMILLE_MIN);
-        let permille_time = (remaining / u32::from(room)).min(self.unbraked_time.mul_f64(SLOWDOWN_MAX));
-        (permille_time.as_nanos() as f64 / self.permille_records) as u64
+    pub(super) fn interval_ns(&self) -> u64 {
+        let Some(record_ns) = self.record_ns.filter(|_| self.used_permille > BRAKE_FROM_PERMILLE) else { return 0 };
+        let beyond = self.used_permille.min(BRAKE_FULL_PERMILLE) - BRAKE_FROM_PERMILLE;
+        let share = f64::from(beyond) / f64::from(BRAKE_FULL_PERMILLE - BRAKE_FROM_PERMILLE);
+        (record_ns * (1.0 + (SLOWDOWN_MAX - 1.0) * share)) as u64
     }
 }
 
@@ -150,7 +145,7 @@ mod tests {
         fn step(&mut self) -> f64 {
             self.ms += 1;
             let now = Time(0).plus(Duration::from_millis(self.ms));
-            let submitted = (1e6 / self.meter.interval_ns(now) as f64).min(10.0);
+            let submitted = (1e6 / self.meter.interval_ns() as f64).min(10.0);
             self.records += submitted;
             self.meter.observe(now, self.used(), self.records as u64);
             submitted
@@ -183,15 +178,28 @@ mod tests {
     }
 
     #[test]
-    fn slow_checkpoints_spread_the_room_over_their_time() {
+    fn slow_checkpoints_slow_the_leader_before_the_log_is_full() {
         let (used_max, rate_min) = Laps::with_checkpoints(3000);
         assert!((600..800).contains(&used_max) && rate_min >= 0.6, "{used_max} {rate_min}");
     }
 
     #[test]
+    fn pause_of_the_load_does_not_deepen_the_slowdown() {
+        for paused_at in [420, 545, 600] {
+            let mut laps = Laps { meter: FillMeter::default(), ms: 0, records: 0.0, freed: 0.0 };
+            while laps.used() < paused_at {
+                laps.step();
+            }
+            laps.ms += 3_600_000;
+            let rate_min = (0..5000).map(|_| laps.step()).fold(f64::MAX, f64::min);
+            assert!(rate_min >= 0.6, "{paused_at}: {rate_min}");
+        }
+    }
+
+    #[test]
     fn log_fills_in_the_end_if_no_checkpoint_comes() {
         let mut laps = Laps { meter: FillMeter::default(), ms: 0, records: 0.0, freed: 0.0 };
-        let rate_min = (0..5000).map(|_| laps.step()).fold(f64::MAX, f64::min);
+        let rate_min = (0..8000).map(|_| laps.step()).fold(f64::MAX, f64::min);
         assert!(laps.used() >= 1000 && (0.6..0.7).contains(&rate_min), "{} {rate_min}", laps.used());
     }
 }

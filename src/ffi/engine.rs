@@ -89,14 +89,14 @@ pub struct TableDigest {
     pub value: u64,
 }
 
-/// The functions that an engine supplies. One thread of the library calls them, one at a time; only `write_view` runs
-/// beside them. Each returns null on success, or else a text that says what failed; the library copies it at once. A
-/// failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or with null. Any other
-/// failure ends the takeover, and another engine takes over. Another engine also takes over if a callback runs for
-/// longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four times as long. An
-/// exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and `apply` may be null
-/// with `apply_batch` of plimsoll_engine_extras. Callbacks submit with plimsoll_takeover_try_submit, because a full
-/// log waits for `save`.
+/// The functions that an engine supplies. They run one at a time, by default on one thread of the library; only
+/// `write_view` runs beside them. Each returns null on success, or else a text that says what failed; the library
+/// copies it at once. A failed checkpoint is tried again, and a failed `load` is repeated with an earlier checkpoint or
+/// with null. Any other failure ends the takeover, and another engine takes over. Another engine also takes over if a
+/// callback runs for longer than `timeout_ms`, unless it is `last_bookmark`, `load` or `write_view`; `save` gets four
+/// times as long. An exception or longjmp that leaves a callback ends the process. All but `apply` may be null, and
+/// `apply` may be null with `apply_batch` of plimsoll_engine_extras. Callbacks submit with
+/// plimsoll_takeover_try_submit, because a full log waits for `save`.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(C)]
 pub struct EngineCallbacks {

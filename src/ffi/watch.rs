@@ -78,7 +78,8 @@ pub unsafe extern "C" fn plimsoll_watch_clear(watch: *const WatchHandle) -> Stat
 
 /// Clears the descriptor like plimsoll_watch_clear, and applies the leading engine's safe records on this thread, by
 /// the rules of plimsoll_takeover_wait_applying. The next commit then makes the descriptor readable directly, so call
-/// this whenever the descriptor is readable. Beside a node in another process, the call only clears the descriptor.
+/// this whenever the descriptor is readable. In a callback, and beside a node in another process, the call only clears
+/// the descriptor.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_watch_apply(watch: *const WatchHandle) -> Status {
     ffi_call(|| {

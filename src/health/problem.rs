@@ -129,7 +129,7 @@ problems! {
     NoSpareEngine Warning "no_spare_engine" "would not survive the failure of its leading engine: no other voter has an engine that is ready and may lead. Start one, or see its log"
     EngineSaving Warning "engine_saving" "answers no transaction while its leading engine runs `save`. A ready engine takes over after four timeouts; `prepare_save` avoids the pause"
     EngineLags Warning "engine_lags" "has a leading engine that applies its records late, and no engine that keeps up has taken over. Check the processor and the disk of each engine"
-    EngineThrottled Warning "engine_throttled" "slows its leading engine down, because no spare engine keeps up. Make the spares faster, for example with `apply_batch`, or turn off the takeover's `spare_within`"
+    EngineThrottled Warning "engine_throttled" "slows its leading engine down, because the checkpoints or the spare engines do not keep up. If the log is more than half full, enlarge it. Otherwise make the spares faster, for example with `apply_batch`, or turn off the takeover's `spare_within`"
     EngineSlow Warning "engine_slow" "has an engine below a tenth of the leader's rate. The leader does not wait for it, so it would take over late. Check its processor and its disk"
     DigestFailed Warning "digest_failed" "has an engine whose `digest_tables` fails, so its tables are not compared. The engine's log has the error"
     CheckpointOnTrial Warning "checkpoint_on_trial" "has an engine that saves and loads the cluster's first checkpoint on trial. No log drops a record meanwhile. If this lasts, see the engine's log"

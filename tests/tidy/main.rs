@@ -113,6 +113,7 @@ const UNSAFE_FILES: &[&str] = &[
     "src/ffi/request.rs",
     "src/ffi/standing.rs",
     "src/ffi/stream.rs",
+    "src/ffi/submit.rs",
     "src/ffi/takeover.rs",
     "src/ffi/transactions.rs",
     "src/ffi/waker.rs",

@@ -120,7 +120,7 @@ fn serve<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>, may_lack_save:
 
 fn follow<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>) -> Result<(), TakeoverError> {
     let mut guard = lock(cell);
-    while shared.failure.get().is_none() && !shared.is_overdue() {
+    while !shared.state.is_cut_off() && !shared.is_overdue() {
         match running(&mut guard).run_chores(shared)? {
             NextAction::Wait => {}
             NextAction::Repeat => continue,
@@ -141,9 +141,10 @@ fn follow<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>) -> Result<(),
         let thread = running(&mut guard);
         thread.is_lent = false;
         thread.replica.wait(timeout);
-        if shared.failure.get().is_none() {
-            thread.apply(shared)?;
+        if shared.state.is_cut_off() {
+            break;
         }
+        thread.apply(shared)?;
         if thread.replica.has_ended() {
             thread.reattach(shared)?;
         }
@@ -353,6 +354,9 @@ impl<E: Engine> ApplyThread<E> {
     fn step_for_caller(&mut self, shared: &SharedTakeover, step: &mut CallerStep<'_>) -> Result<bool, TakeoverError> {
         let mut listener = step.listener();
         for _ in 0..CALLER_ROUNDS_MAX {
+            if shared.state.is_cut_off() {
+                return Ok(false);
+            }
             let Some(epoch) = shared.state.board.leading().filter(|_| !self.replica.has_ended()) else { break };
             if self.replica.listen(listener) {
                 return Ok(true);

@@ -77,7 +77,7 @@ pub(crate) enum Symptom {
     FollowsEngine = 34,
     /// The node's engine leads, and has lagged for long.
     EngineCrawls = 35,
-    /// The node's engine leads, and delays submits for a spare engine.
+    /// The node's engine leads, and delays submits for a spare engine or a checkpoint.
     EngineBrakes = 36,
     /// The tables of the node's engine differ from other tables, and no majority says which are right.
     TablesDiffer = 37,

@@ -20,6 +20,7 @@ also_with_bundles!(
     all_kinds_of_callers_share_the_work_through_changes_of_the_lead,
     failure_on_the_callers_thread_ends_the_takeover,
     forgotten_burst_is_sent,
+    stop_that_cuts_off_a_caller_skips_no_record,
 );
 
 fn has_applied_here(member: &Member) -> bool {
@@ -153,4 +154,50 @@ fn forgotten_burst_is_sent() {
         let stamp = takeover.try_submit_more(SHARD, epoch, &[b"record"]).unwrap();
         wait_for("the takeover's tick", || takeover.fate(stamp) == SubmitFate::Safe);
     }
+}
+
+/// An engine whose `apply` is slow on a certain thread. It reports each stamp, and whether it was called there.
+struct SlowOnThread {
+    thread: ThreadId,
+    calls: Sender<(Stamp, bool)>,
+}
+
+impl Engine for SlowOnThread {
+    fn apply(&mut self, record: SafeRecord<'_>) -> io::Result<()> {
+        let is_there = current().id() == self.thread;
+        let _ = self.calls.send((record.stamp, is_there));
+        std::thread::sleep(Duration::from_millis(if is_there { 200 } else { 0 }));
+        Ok(())
+    }
+}
+
+#[test]
+fn stop_that_cuts_off_a_caller_skips_no_record() {
+    let cluster = with_streams("callers-cut-off", small(1, 1));
+    let node = cluster.embed(NODE).unwrap();
+    let takeover = Takeover::new(node.takeover_options()).unwrap();
+    let (calls, called) = channel();
+    takeover.start(SlowOnThread { thread: current().id(), calls }).unwrap();
+    let epoch = takeover.wait_until_leading(PATIENCE).unwrap();
+    let stopper = takeover.clone();
+    let stopper = std::thread::spawn(move || {
+        let mut applied = Vec::new();
+        for (stamp, is_there) in called {
+            applied.push(stamp);
+            if is_there {
+                let _ = stopper.stop(Duration::from_millis(10));
+            }
+        }
+        applied
+    });
+    let mut submitted = Vec::new();
+    loop {
+        let burst = Vec::from_iter((0..20).map_while(|_| takeover.try_submit_more(SHARD, epoch, &[b"record"]).ok()));
+        let Some(&last) = burst.last() else { break };
+        submitted.extend(burst);
+        takeover.wait_applying(last, PATIENCE);
+    }
+    let applied = stopper.join().unwrap();
+    submitted.retain(|stamp| takeover.fate(*stamp) == SubmitFate::Safe);
+    assert_eq!(applied, submitted);
 }
