@@ -98,7 +98,7 @@ impl SurveyAnswers {
     /// the members name, because another directory knows none of its promises.
     pub(crate) fn missing(&self, surveyor: &Surveyor, passes: impl Fn(NodeId, &LogSketch) -> bool) -> NodeSet {
         let electors = self.members(surveyor).electors();
-        let is_named = |peer, tag| self.sketches().any(|(_, sketch)| sketch.in_force.members.stores.of(peer) == tag);
+        let is_named = |peer, tag| self.with_own(surveyor).any(|sketch| sketch.in_force.members.stores.of(peer) == tag);
         let mut missing = self.awaited(surveyor);
         for (&peer, (sketch, tag)) in &self.sketches {
             if passes(peer, sketch) && (!electors.contains(peer) || is_named(peer, *tag)) {
@@ -241,6 +241,20 @@ mod tests {
         answers.add(NodeId(2), 0, peer);
         let end = answers.finish_round(&surveyor).map(|end| (end.needs_consent, end.term));
         assert_eq!(end, Some((true, surveyor.own.term_max())));
+    }
+
+    #[test]
+    fn voter_with_an_empty_log_counts_if_the_own_log_names_its_directory() {
+        let mut own = LogSketch::default();
+        own.in_force.members = Members::of_voters([1, 2].map(NodeId));
+        own.in_force.members.stores.set(NodeId(2), 7);
+        let surveyor = surveyor(own, 1);
+        let has_ended = [7, 8].map(|store_tag| {
+            let mut answers = SurveyAnswers::default();
+            answers.add(NodeId(2), store_tag, LogSketch { is_linked: true, ..LogSketch::default() });
+            answers.finish_round(&surveyor).is_some()
+        });
+        assert_eq!(has_ended, [true, false]);
     }
 
     /// Commits await no learner, so its log may lack committed entries.
