@@ -285,7 +285,8 @@ impl Leadership {
         let submitted = ledger.granted.map(|epoch| state.streams.mark(now, epoch));
         self.filling.observe(now, ledger.log_used_permille, submitted.map_or(0, |mark| mark.records));
         ledger.log_growth = self.filling.growth(now, &self.options);
-        let log_interval_ns = if ledger.save_report.takes_requests { self.filling.interval_ns() } else { 0 };
+        // A node that gets no checkpoint passes the lead on when its log is full. A slowdown would only delay that.
+        let log_interval_ns = if ledger.expects_checkpoint() { self.filling.interval_ns() } else { 0 };
         self.brake.step(submitted, log_interval_ns, &self.options, ledger, &state.allowance);
         self.subscribe(ledger, requests);
         self.watermark = ledger.watermark;

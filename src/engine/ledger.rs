@@ -196,6 +196,11 @@ impl Ledger {
         self.is_stopping || self.audit.has_diverged()
     }
 
+    /// Whether nothing is known to keep the next checkpoint from this node.
+    pub(super) fn expects_checkpoint(&self) -> bool {
+        self.save_report.takes_requests && self.save_report.problem.is_none() && !self.advice.lacks_space()
+    }
+
     /// Takes the node's answer to the lease.
     pub(crate) fn note_answer(&mut self, answer: &LeaseAnswer) {
         self.engines = answer.engines;

@@ -60,9 +60,12 @@ impl Simulator {
         let all = &self.takeovers.served(env);
         let has_mark = all[node] != own;
         table.hints.counts_mark.store(has_mark, Ordering::Relaxed);
-        let need = CheckpointNeed::take(table, self.plan.shards, false)
-            .filter(|_| self.takeovers.has_room_for_checkpoints(node))
-            .map(|need| if has_mark { need.beyond_mark(&own, true) } else { need });
+        let has_room = self.takeovers.has_room_for_checkpoints(node);
+        let need = CheckpointNeed::take(table, self.plan.shards, false);
+        if has_room || need.is_some() {
+            table.fetch_lacks_space.store(!has_room, Ordering::Relaxed);
+        }
+        let need = need.filter(|_| has_room).map(|need| if has_mark { need.beyond_mark(&own, true) } else { need });
         // The free space comes and goes, and a node goes on catching up after its transfer.
         let random = &mut Random::new(self.plan.seed ^ env.now_ns);
         table.hints.set_spare_bytes(random.below(STRETCH_SEGMENTS_MAX + 1) * self.plan.disk.segment_bytes);

@@ -76,6 +76,13 @@ fn hung_leader_yields_to_a_follower_with_a_full_log() {
     assert!(plan.has_takeover() && clean(plan.seed, &Bounds::default()).counts.checkpoints > 0);
 }
 
+/// The leader's node has no room for checkpoints in this run. Its engine must not slow down and so keep the lead.
+#[test]
+fn leader_without_room_for_checkpoints_fills_its_log_and_yields() {
+    let plan = Plan::draw(189_387_849_689_264, &Bounds::default());
+    assert!(plan.has_lanes() && clean(plan.seed, &Bounds::default()).counts.epochs > 0);
+}
+
 /// An engine of this run is to refuse an origin that needs no load. Later it gets wrong tables and a resync.
 #[test]
 fn injected_refusal_ends_with_its_load() {

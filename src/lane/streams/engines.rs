@@ -7,6 +7,8 @@
 //! A lease decides only when an epoch ends and where a leadership goes. No promise depends on it, or on a clock.
 //! Nothing here runs in a cluster whose engines have never held a lease.
 
+use core::sync::atomic::Ordering;
+
 use super::{confirm, moves};
 use crate::lane::context::Context;
 use crate::lane::context::clients::ClientRef;
@@ -325,10 +327,11 @@ impl Shard {
         let awaits_first_save = self.keeper.awaits_first_save() && !cx.is_saved(self.id);
         let (serving, address) = cx.serving_engine(&self.raft).unzip();
         let keeps_records = !self.keeper.drops_oldest();
+        let lacks_space = cx.streams.as_ref().is_some_and(|it| it.table.fetch_lacks_space.load(Ordering::Relaxed));
         let proofs = cx.survey_proofs(members.all(), keeps_records && !is_lost);
         LeaseAnswer {
             engines: cx.survey_engines(&self.raft),
-            advice: cx.engines.save_requests.advice(is_lost).inviting(awaits_first_save),
+            advice: cx.engines.save_requests.advice(is_lost).inviting(awaits_first_save).lacking_space(lacks_space),
             spares: cx.engines.spares(members.voters),
             resync: cx.engines.resync.order(),
             round: cx.engines.notes.iter().map(|it| it.card.round).max().unwrap_or_default(),

@@ -45,6 +45,7 @@ pub(crate) struct SaveReport {
 #[repr(C)]
 pub(crate) struct SaveAdvice {
     /// Bit 0: a checkpoint has vanished or is damaged. Bit 1: the log drops records until the engine saves one.
+    /// Bit 2: the node has no room for a peer's checkpoint.
     flags: u64,
     /// The last request that waits for an answer, or 0.
     pub(crate) request: u32,
@@ -106,6 +107,15 @@ impl SaveAdvice {
     /// Returns whether the log drops its oldest records until the engine saves a checkpoint.
     pub(crate) fn is_inviting(&self) -> bool {
         self.flags & 2 != 0
+    }
+
+    pub(crate) fn lacking_space(self, lacks_space: bool) -> SaveAdvice {
+        SaveAdvice { flags: self.flags | u64::from(lacks_space) << 2, ..self }
+    }
+
+    /// Returns whether the node's last fetch of a checkpoint has failed for lack of space.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.flags & 4 != 0
     }
 
     /// Creates the advice. The checkpoint for `request` must hold the records up to `through`.
