@@ -37,7 +37,7 @@ impl<P: Platform> Context<P> {
         if !core::mem::replace(&mut self.engines.has_takeover, true) {
             self.with_founding(|state| state.saved.has_takeover = true);
             if let Some(streams) = &self.streams {
-                streams.table.has_takeover.store(true, core::sync::atomic::Ordering::Relaxed);
+                streams.table.has_takeover.store(true, Ordering::Relaxed);
             }
             self.engines.wake();
         }
@@ -244,7 +244,7 @@ fn announce<P: Platform>(first: &Shard, cx: &mut Context<P>) {
     // The streams that a leading engine has left get its last records first.
     let home =
         leader.filter(|it| *it != cx.options.node && eligible.contains(*it) && note.state != EngineState::Leading);
-    let counts_mark = streams.table.hints.counts_mark.load(core::sync::atomic::Ordering::Relaxed);
+    let counts_mark = streams.table.hints.counts_mark.load(Ordering::Relaxed);
     let is_absent = note.state == EngineState::Absent;
     let hints = PublishedHints {
         home: home.or(guess),
