@@ -87,11 +87,12 @@ impl TableAudit {
     }
 
     /// Returns whether a due checkpoint may begin. Otherwise waits for a new comparison, at most for `patience`.
-    pub(super) fn clears_save(&mut self, now: Time, patience: Duration) -> bool {
+    /// `is_held_back`: no comparison can come before that checkpoint.
+    pub(super) fn clears_save(&mut self, now: Time, patience: Duration, is_held_back: bool) -> bool {
         let (before, until) = *self.before_save.get_or_insert((self.own.round, now.plus(patience)));
         let is_compared = self.compared.is_some_and(|(round, _)| round > before);
         let is_needless = self.is_off || self.has_failed || !self.has_partner || self.standing != TableStanding::Sound;
-        now >= until || (is_compared || is_needless) && self.unstored().is_none()
+        now >= until || (is_compared || is_needless || is_held_back) && self.unstored().is_none()
     }
 
     /// Returns true once, unless it is known whether the engine supplies digests.

@@ -30,6 +30,9 @@ pub(crate) const PAUSE_DOUBLINGS_MAX: u32 = 4;
 /// The longest wait of a checkpoint for a comparison of the tables, in pauses after a checkpoint.
 pub(crate) const COMPARISON_PAUSES: u32 = 25;
 
+/// The use of a log beyond which it has only the part that leaders leave to followers, in thousandths.
+const FULL_PERMILLE: u16 = 875;
+
 /// The time in which a peer finds a new checkpoint, in pauses after a checkpoint.
 const PEER_PAUSES: u32 = 15;
 
@@ -83,6 +86,13 @@ pub(super) fn has_usable_tables(ledger: &Ledger) -> bool {
     ledger.applied().is_some() && !ledger.audit.has_diverged() && ledger.open_resync().is_none()
 }
 
+/// Whether a full log keeps the engine from the stamp at which the others compare their tables.
+fn is_held_back(node: NodeId, ledger: &Ledger) -> bool {
+    ledger.log_used_permille >= FULL_PERMILLE
+        && ledger.engines.behind.contains(node)
+        && ledger.audit.due.is_some_and(|stamp| ledger.watermark < stamp)
+}
+
 impl SaveSchedule {
     pub(crate) fn new(options: &LeadershipOptions) -> SaveSchedule {
         SaveSchedule {
@@ -119,7 +129,10 @@ impl SaveSchedule {
         let clearance = self.trials.clear(now, wish, ledger);
         if matches!(clearance, Clearance::Wait | Clearance::Refuse) {
             ledger.audit.before_save = None;
-        } else if !ledger.audit.clears_save(now, COMPARISON_PAUSES * self.pause) {
+            return clearance;
+        }
+        let is_held_back = is_held_back(self.node, ledger);
+        if !ledger.audit.clears_save(now, COMPARISON_PAUSES * self.pause, is_held_back) {
             return Clearance::Wait;
         }
         clearance

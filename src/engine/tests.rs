@@ -7,7 +7,7 @@ use super::options::LeadershipOptions;
 use super::proof::Clearance::{Save, Wait};
 use super::reads::ReadRounds;
 use super::saves::{SaveEnd, SaveSchedule};
-use crate::types::{Index, NodeId, ShardId, Stamp, Time};
+use crate::types::{Epoch, Index, NodeId, ShardId, Stamp, Time, Timestamp};
 use crate::wire::client::{SaveAdvice, SaveProblem};
 
 const FAILED: SaveEnd = SaveEnd::Failed(SaveProblem::Engine);
@@ -69,6 +69,21 @@ fn log_that_grows_fast_gets_its_checkpoints_early_and_without_a_pause() {
     for (written_permille, expected) in [(149, Wait), (150, Save)] {
         ledger.log_growth.written_permille = written_permille;
         assert_eq!(schedule.clear(at(20), &mut ledger), expected);
+    }
+}
+
+#[test]
+fn checkpoint_awaits_no_comparison_that_a_full_log_rules_out() {
+    let (ahead, reached) = (Stamp::new(Epoch(1), Timestamp(1)), Stamp::ZERO);
+    for (used_permille, is_behind, due, expected) in
+        [(900, true, ahead, Save), (800, true, ahead, Wait), (900, false, ahead, Wait), (900, true, reached, Wait)]
+    {
+        let (mut schedule, mut ledger) = idle_engine();
+        ledger.log_used_permille = used_permille;
+        ledger.engines.behind = [NodeId(1)].into_iter().filter(|_| is_behind).collect();
+        ledger.audit.has_partner = true;
+        ledger.audit.due = Some(due);
+        assert_eq!(schedule.clear(at(0), &mut ledger), expected, "{used_permille} {is_behind} {due:?}");
     }
 }
 
