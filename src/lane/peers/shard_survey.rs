@@ -35,7 +35,7 @@ const BASE_TICKS: u32 = 2;
 /// Ticks after which the operator learns whose answers are missing.
 pub(super) const WARNING_TICKS: u32 = 10;
 
-/// Ticks without a copy after which a sketch names an uncommitted entry as lost.
+/// Ticks without a copy after which a sketch names an entry as lost.
 const HOPELESS_TICKS: u32 = 2 * OVERDUE_TICKS;
 
 /// A rare course of a survey. The simulator checks that its runs take each.

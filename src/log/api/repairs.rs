@@ -106,7 +106,7 @@ impl<D: Disk> Log<D> {
         ))
     }
 
-    /// Describes the shard, with the uncommitted entries that no peer has sent for `overdue_ticks`.
+    /// Describes the shard, with the entries that no peer has sent for `overdue_ticks`.
     pub(crate) fn sketch(&self, shard: ShardId, overdue_ticks: u32) -> LogSketch {
         let position = self.shards.position_of(shard);
         let log = &self.shards.logs[position];
@@ -116,10 +116,9 @@ impl<D: Disk> Log<D> {
         let reads = self.reader.damaged().all().iter();
         for read in reads.filter(|read| read.shard == position && read.ticks >= overdue_ticks) {
             let held = read.held(log);
-            if held.is_empty() || held.start <= log.committed.0 {
-                continue;
+            if !held.is_empty() {
+                sketch.lost.push(LostRun::new(read.term, held));
             }
-            sketch.lost.push(LostRun::new(read.term, held));
         }
         sketch
     }

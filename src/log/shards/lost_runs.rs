@@ -6,10 +6,12 @@ use crate::types::Index;
 
 impl LogSketch {
     /// Returns whether the node cannot help the search for a writer over this entry. The node's own search may have
-    /// stopped at another entry, so that counts only where the sketch cannot name the lost entry.
+    /// stopped at another entry, so that counts only where the sketch cannot name the lost entry. A node of release
+    /// 0.1.3 names no committed entry.
     pub(crate) fn lacks_record(&self, index: Index) -> bool {
-        let is_unlisted = self.lost.len() >= ROWS_MAX || self.before().is_some_and(|before| before.index >= index);
-        self.lacks_index(index) || self.lacks_last_record && is_unlisted
+        let is_dropped = self.before().is_some_and(|before| before.index >= index);
+        let may_be_unlisted = is_dropped || !(1..ROWS_MAX).contains(&self.lost.len());
+        self.lacks_index(index) || self.lacks_last_record && may_be_unlisted
     }
 
     /// Returns whether the node can read no entry with this index.
@@ -55,6 +57,8 @@ mod tests {
         let mut stopped = sketch(&[1, 1, 1], &[2]);
         stopped.lacks_last_record = true;
         assert_eq!([1, 2, 3].map(|index| stopped.lacks_record(Index(index))), [false, true, false]);
+        stopped.lost.clear();
+        assert!(stopped.lacks_record(Index(3)));
     }
 
     #[test]

@@ -80,7 +80,7 @@ pub(in crate::log) struct TermMembers {
     pub(in crate::log) named: NamedMembers,
 }
 
-/// Unreadable entries of one term that no peer has sent for long. The node does not know them to be committed.
+/// Unreadable entries of one term that no peer has sent for long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Pod, Zeroable)]
 #[repr(C)]
 pub(in crate::log) struct LostRun {

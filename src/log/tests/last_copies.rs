@@ -104,6 +104,8 @@ fn sketch_states_the_whole_log_although_no_peer_sends_a_lost_entry() {
     let sketch = log.sketch(ShardId(1), 1);
     assert!(sketch.lacks_index(Index(3)));
     assert_eq!(sketch.last, id(1, 5));
+    log.set_committed(ShardId(1), Index(5));
+    assert!(log.sketch(ShardId(1), 1).lacks_index(Index(3)));
 }
 
 /// A lost write brings back the header of a torn batch, and a peer has the entry that would complete that batch.
