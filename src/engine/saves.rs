@@ -143,7 +143,8 @@ impl SaveSchedule {
         if !core::mem::replace(&mut self.was_lost, is_lost) && is_lost {
             self.saved.clear();
         }
-        let lacks_room = is_lost || ledger.log_growth.lacks_room(ledger.log_used_permille);
+        let lacks_room =
+            is_lost || !ledger.advice.is_inviting() && ledger.log_growth.lacks_room(ledger.log_used_permille);
         let is_lacking = lacks_room && ledger.read != self.saved && !self.marks.makes_room(ledger);
         let is_asked = now >= self.next_for_peer && is_source(self.node, ledger);
         let request = open_request(ledger);

@@ -88,6 +88,16 @@ fn checkpoint_awaits_no_comparison_that_a_full_log_rules_out() {
 }
 
 #[test]
+fn log_that_drops_its_oldest_needs_no_checkpoint_however_fast_it_grows() {
+    let (mut schedule, mut ledger) = idle_engine();
+    schedule.declines = true;
+    ledger.advice = SaveAdvice::default().inviting(true);
+    ledger.log_used_permille = 200;
+    ledger.log_growth.coming_permille = 400;
+    assert_eq!(schedule.clear(at(0), &mut ledger), Wait);
+}
+
+#[test]
 fn idle_engine_saves_once_for_a_lost_checkpoint() {
     let (mut schedule, mut ledger) = idle_engine();
     ledger.advice = SaveAdvice::new(true, 0, Stamp::ZERO);
