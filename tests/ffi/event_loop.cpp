@@ -483,8 +483,9 @@ int main(int argc, char **argv) try {
         const plimsoll::Node node(argv[2]);
         null_pointers_are_rejected(node);
         loop_commits_and_reads(node);
-        loop_and_waiting_thread_apply_their_own_records(node);
         if (std::string_view(argv[1]) == "true") {
+            // This node has two lanes, so callers apply only with bundles.
+            loop_and_waiting_thread_apply_their_own_records(node);
             bundled_records_need_no_allocation(node, Counter());
             bundled_records_need_no_allocation(node, BatchCounter());
         }

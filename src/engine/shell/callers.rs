@@ -4,6 +4,7 @@
 //! records whenever no caller does, so a program that stops calling only loses speed.
 
 use core::cell::Cell;
+use core::panic::RefUnwindSafe;
 use core::sync::atomic::{AtomicBool, Ordering, fence};
 use core::time::Duration;
 use std::os::fd::OwnedFd;
@@ -21,7 +22,7 @@ thread_local! {
 }
 
 /// The apply thread's state, whatever its engine.
-pub(super) trait SharedApplier: Send + Sync {
+pub(super) trait SharedApplier: RefUnwindSafe + Send + Sync {
     /// Applies the safe records, and names the step's listener. `None`: the apply thread has the records instead.
     fn step(&self, shared: &SharedTakeover, step: &mut CallerStep<'_>) -> Option<SharedWord>;
 }

@@ -13,8 +13,8 @@ impl Takeover {
     /// epoch in which the engine was leading when it began the transaction.
     ///
     /// Under a steady load, a submit allocates nothing. It makes a system call only to wake a sleeping lane, or to wait
-    /// for room or for another thread that uses the stream. A full log waits for [`Engine::save`], so callbacks use
-    /// [`Takeover::try_submit`].
+    /// for room or for another thread that uses the stream. A full log waits for [`crate::engine::Engine::save`],
+    /// so callbacks use [`Takeover::try_submit`].
     ///
     /// # Errors
     /// [`SubmitRefusal::NotLeading`] if the engine does not lead in `epoch`. Never [`SubmitRefusal::Busy`].
