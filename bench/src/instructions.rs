@@ -24,7 +24,7 @@ use crate::submitter::commit_records;
 const LOADS: [(usize, u64); 2] = [(1, 1_000), (64, 16_000)];
 
 /// The function whose instructions count, with those that it calls.
-const TURN: &str = "plimsoll::lane::turn::Lane*::turn";
+const TURN: &str = "<plimsoll::lane::turn::Lane<*>>::turn";
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {

@@ -291,6 +291,16 @@ fn restart_reports_commits_during_each_restart() {
 }
 
 #[test]
+fn instructions_are_counted_for_each_load() {
+    let _turn = turn();
+    let output = output(&["instructions", "--json"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let reports = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let counts = Vec::from_iter(reports.map(|report| report.unwrap()["instructions"].as_u64().unwrap()));
+    assert!(matches!(counts[..], [alone, loaded] if alone > loaded && loaded > 0), "{counts:?}");
+}
+
+#[test]
 fn open_measures_starts_with_a_long_log() {
     let _turn = turn();
     let report = run(&["open", "--mib", "160", "--starts", "2", "--json"]);
