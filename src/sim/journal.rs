@@ -105,7 +105,7 @@ impl Environment {
 
 impl Simulator {
     /// Gives a log that has just opened its journal. Checks that no crash and no damage to one copy has voided it, and
-    /// that it has each term in which the node has promised anything.
+    /// that it has each term in which the node has promised anything, or may do so at once.
     pub(super) fn open_journal(&self, node: usize, log: &mut Log<SimDisk>, shards: &mut [RecoveredShard]) {
         self.env.borrow_mut().move_directory(node);
         self.env.borrow_mut().damage_journal(node);
@@ -126,6 +126,12 @@ impl Simulator {
         env.nodes[node].disk.journal.covers_all = shards.iter().all(|shard| log.is_journaled(shard.shard));
         if is_established && covered < shards.len() {
             env.oracle.fail(format!("node {} has lost its journal, although one copy is whole", node + 1));
+        }
+        let completed = journaled_terms(&options, env.nodes[node].disk.journal.copies.each_ref().map(Vec::as_slice));
+        for RecoveredShard { shard, vote, .. } in shards.iter().filter(|_| is_established) {
+            if completed.get(shard).is_some_and(|term| *term < vote.get().term) {
+                env.oracle.fail(format!("shard {shard}: node {} starts with a vote that its journal lacks", node + 1));
+            }
         }
         for (shard, term) in journaled_terms(&options, copies).into_iter().filter(|_| is_established) {
             let promised = env.oracle.announced_term(node, shard);
