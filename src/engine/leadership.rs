@@ -429,6 +429,7 @@ impl Leadership {
             self.next_tick = now.plus(self.options.tick);
             for (stream, view) in self.views.iter_mut().enumerate() {
                 // A rejection wakes nobody. The next submit notices it, or it shows as a stream without progress.
+                // So does a burst whose end the program has forgotten.
                 let progress = (view.stands_at(epoch).max(CLAIM), streams.last(stream));
                 let is_stalled = progress == view.progress && progress.0 < progress.1;
                 view.progress = progress;

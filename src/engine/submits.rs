@@ -169,12 +169,11 @@ impl<P: StreamPort> SubmitPath<P> {
         }
     }
 
-    /// Whether entries for a shard may wait for their resubmission, or for the end of a burst that the program may have
-    /// forgotten.
+    /// Whether entries for a shard may wait for their resubmission.
     pub(crate) fn has_backlog(&self, shard: usize) -> bool {
         match self {
             SubmitPath::Streams(streams) => streams.has_backlog(shard),
-            SubmitPath::Bundles(bundler) => bundler.is_held() || bundler.is_step_owed(),
+            SubmitPath::Bundles(bundler) => bundler.is_held(),
         }
     }
 

@@ -322,7 +322,7 @@ impl<P: StreamPort> Bundler<P> {
     }
 
     #[inline]
-    pub(crate) fn is_step_owed(&self) -> bool {
+    fn is_step_owed(&self) -> bool {
         self.hints.is_owed.load(Ordering::Relaxed)
     }
 
@@ -551,8 +551,8 @@ impl<P: StreamPort> Bundler<P> {
         self.hints.is_held.load(Ordering::Relaxed)
     }
 
-    /// Sends rejected bundles again, unless another thread takes a step. Returns false if a bundle of the epoch is
-    /// known to be lost.
+    /// Sends a forgotten burst, and rejected bundles again, unless another thread takes a step. Returns false if a
+    /// bundle of the epoch is known to be lost.
     pub(crate) fn resubmit(&self, epoch: Epoch) -> bool {
         let mut sender = match self.sender.try_lock() {
             Ok(sender) => sender,
