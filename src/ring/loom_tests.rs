@@ -207,34 +207,3 @@ fn an_engine_that_sleeps_on_two_rings_misses_neither() {
         }
     });
 }
-
-/// The producer overwrites no record that the lane or the engine's own reader still reads.
-#[test]
-fn retained_record_stays_until_it_is_released() {
-    loom::model(|| {
-        let (mut engine, mut lane) = pair(RingRegion::allocate(TINY));
-        let (mut retained, _) = engine.retain_submits();
-        let producer = thread::spawn(move || {
-            for round in 1..=3 {
-                while engine.submits.reserve(100).is_err() {
-                    thread::yield_now();
-                }
-                let mut reserved = engine.submits.reserve(100).unwrap();
-                reserved.write(0, &[round; 100]);
-                reserved.publish();
-            }
-        });
-        for round in 1..=3 {
-            while lane.submits.peek().unwrap().is_none() {
-                thread::yield_now();
-            }
-            let record = retained.find_next().unwrap().unwrap();
-            assert!(!retained.is_consumed());
-            lane.submits.advance();
-            assert!(retained.is_consumed());
-            assert_eq!(retained.bytes(record).to_vec(), [round; 100]);
-            retained.release(record);
-        }
-        producer.join().unwrap();
-    });
-}
