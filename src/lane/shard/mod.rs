@@ -270,6 +270,9 @@ impl Shard {
             return;
         }
         self.wake(cx);
+        if self.raft.role() != Role::Leader {
+            return;
+        }
         // The watermark of a leading engine needs no other node's commits.
         self.raft.set_lazy_notices(cx.streams.as_ref().is_some_and(|streams| streams.table.hints.is_leading()));
         for follower in self.send_entries(cx, None).held.iter() {

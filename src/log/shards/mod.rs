@@ -403,6 +403,7 @@ impl ShardLog {
     }
 
     /// Returns the disk extents from the one that holds the entry on, or none if the entry is in memory.
+    #[inline]
     pub(in crate::log) fn on_disk_from(&self, index: Index) -> &[DiskExtent] {
         self.assert_has(index);
         let in_memory = self.memory_extents.front().map_or(self.last.index.0 + 1, |extent| extent.first);
@@ -414,6 +415,7 @@ impl ShardLog {
     }
 
     /// Returns the memory extents from the one that holds the entry on, or all if the entry is only on the disk.
+    #[inline]
     pub(in crate::log) fn in_memory_from(&self, index: Index) -> impl Iterator<Item = &MemoryExtent> {
         self.assert_has(index);
         let after =
