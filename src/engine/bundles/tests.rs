@@ -182,6 +182,16 @@ fn burst_that_is_shorter_than_expected_waits_for_no_timer() {
 }
 
 #[test]
+fn leadership_sends_a_forgotten_burst() {
+    model(|| {
+        let bundler = bundler();
+        let burst = [b"1", b"2"].map(|bytes| submit_in(&bundler, bytes, Burst::Continues));
+        assert!(bundler.resubmit(EPOCH));
+        assert_sent(&bundler, burst);
+    });
+}
+
+#[test]
 fn end_of_a_burst_sends_the_transactions_of_other_threads_too() {
     model(|| {
         let bundler = bundler();
