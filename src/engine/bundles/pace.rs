@@ -1,7 +1,7 @@
 //! Decides when the open bundle leaves. No rule involves a clock.
 //!
 //! - While only a few bundles are in flight, a transaction leaves at once. Later transactions wait for a commit, or
-//!   until their bundle is full.
+//!   until their bundle is full. Under a heavy load, they already wait behind one bundle.
 //! - Clients that wait for their answers return in a burst after each commit. The first transactions of the burst
 //!   would leave alone, and all others would wait for a whole commit. So a bundle also leaves when as many transactions
 //!   are uncommitted as at the busiest of the last commits: no further transaction is expected then.
@@ -16,10 +16,14 @@ const COMMITS_PER_PERIOD: u32 = 8;
 /// The fewest transactions in a commit after which a burst is expected.
 const BURST_MIN: u64 = 4;
 
+/// From this many uncommitted transactions on, none leaves alone beside another bundle. That write would delay more
+/// transactions than it helps.
+const CROWD_MIN: u64 = 32;
+
 /// The limits of a [`BundlePace`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PaceOptions {
-    /// With fewer bundles in flight, a transaction leaves at once. At least 1.
+    /// With fewer bundles in flight, a transaction of a light load leaves at once. At least 1.
     pub(crate) few: usize,
     /// With as many bundles in flight, only a full bundle leaves.
     pub(crate) many: usize,
@@ -66,10 +70,26 @@ impl BundlePace {
     /// Returns the timestamp with which the open bundle leaves, if there is such a timestamp. `sealed` is the last
     /// timestamp before that bundle.
     pub(super) fn leaves_at(&self, in_flight: usize, sealed: Timestamp) -> Option<Timestamp> {
-        if in_flight < self.options.few {
+        let peak = self.peak.max(self.earlier_peak);
+        if in_flight < if peak < CROWD_MIN { self.options.few } else { 1 } {
             return Some(Timestamp(sealed.0 + 1));
         }
-        let expected = Timestamp(self.committed.0 + self.peak.max(self.earlier_peak));
+        let expected = Timestamp(self.committed.0 + peak);
         (in_flight < self.options.many && expected > sealed).then_some(expected)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_bundle_of_a_crowd_waits_for_the_expected_transactions() {
+        for (clients, expected) in [(31, 33), (32, 64)] {
+            let mut pace = BundlePace::new(PaceOptions { few: 2, many: 8 }, Timestamp(0));
+            pace.on_commit(Timestamp(clients), Timestamp(clients));
+            assert_eq!(pace.leaves_at(0, Timestamp(clients)), Some(Timestamp(clients + 1)));
+            assert_eq!(pace.leaves_at(1, Timestamp(clients + 1)), Some(Timestamp(expected)));
+        }
     }
 }
