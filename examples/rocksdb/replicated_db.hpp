@@ -31,16 +31,17 @@ class ReplicatedDb final : public RocksTables {
     [[nodiscard]] bool confirm(std::chrono::microseconds timeout) const { return takeover_.confirm_read(timeout); }
 
     /// Commits the writes of a transaction that has begun in `epoch`, and waits for their fate. After PLIMSOLL_FATE_SAFE
-    /// they are in this database. Keep the rows locked until then.
+    /// they are in this database. Keep the rows locked until then. The waiting thread may apply the safe batches itself,
+    /// which needs no row's lock.
     plimsoll_fate commit(uint32_t stream, uint32_t epoch, const rocksdb::WriteBatch &batch) {
         const std::optional<plimsoll_stamp> stamp = takeover_.submit(stream, epoch, batch.Data());
-        return stamp ? takeover_.wait(*stamp) : PLIMSOLL_FATE_DEAD;
+        return stamp ? takeover_.wait_applying(*stamp) : PLIMSOLL_FATE_DEAD;
     }
 
     /// Commits through a stream that the calling thread owns.
     plimsoll_fate commit(plimsoll::OwnedStream &stream, uint32_t epoch, const rocksdb::WriteBatch &batch) {
         const std::optional<plimsoll_stamp> stamp = stream.submit(epoch, batch.Data());
-        return stamp ? takeover_.wait(*stamp) : PLIMSOLL_FATE_DEAD;
+        return stamp ? takeover_.wait_applying(*stamp) : PLIMSOLL_FATE_DEAD;
     }
 
     plimsoll::Takeover &takeover() { return takeover_; }
