@@ -96,6 +96,9 @@ pub(crate) struct Ledger {
     announced: Option<Epoch>,
     /// The leader of shard 0.
     pub(crate) leader: Option<NodeId>,
+    /// Whether the apply thread sleeps although records may arrive.
+    #[cfg(feature = "client")]
+    pub(crate) is_applier_resting: bool,
     /// The largest part of a lane's log that cannot be overwritten, in thousandths.
     pub(crate) log_used_permille: u16,
     pub(crate) log_growth: LogGrowth,

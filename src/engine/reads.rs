@@ -75,6 +75,12 @@ impl ReadRounds {
         (1..=self.wanted).contains(&round)
     }
 
+    /// The number of the last requested round.
+    #[cfg(feature = "client")]
+    pub(crate) fn wanted(&self) -> u64 {
+        self.wanted
+    }
+
     /// The number of the last confirmed round.
     pub(crate) fn confirmed(&self) -> u64 {
         self.confirmed

@@ -13,6 +13,7 @@ use super::divergence::DivergenceHandler;
 use super::leadership_thread::NODE_ENDED;
 use super::loader::{FoundOrigin, Loader};
 use super::options::ATTACH_PAUSE;
+use super::rest::RestSchedule;
 use super::retries::RetryLog;
 use super::saver::Saver;
 use crate::client::ring::handoff::{Listener, SharedWord};
@@ -120,6 +121,7 @@ fn serve<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>, may_lack_save:
 
 fn follow<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>) -> Result<(), TakeoverError> {
     let mut guard = lock(cell);
+    let mut rests = shared.options.lets_applier_rest().then(RestSchedule::default);
     while !shared.state.is_cut_off() && !shared.is_overdue() {
         match running(&mut guard).run_chores(shared)? {
             NextAction::Wait => {}
@@ -144,9 +146,12 @@ fn follow<E: Engine>(shared: &SharedTakeover, cell: &ApplyCell<E>) -> Result<(),
         if shared.state.is_cut_off() {
             break;
         }
+        let resting = rests.as_mut().filter(|_| shared.state.board.leading().is_none()).map(|it| (it, shared.now()));
         thread.apply(shared)?;
         if thread.replica.has_ended() {
             thread.reattach(shared)?;
+        } else if let Some((rests, began)) = resting {
+            rests.rest(shared, began);
         }
     }
     Ok(())

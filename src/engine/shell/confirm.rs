@@ -50,8 +50,13 @@ impl Takeover {
     /// [`Takeover::poll_read`] or [`Takeover::when_confirmed`]. Reads are confirmed in the order in which they began.
     pub fn begin_read(&self) -> ReadTicket {
         let shared = &self.0;
-        let round = lock(&shared.state.ledger).reads.request();
+        let mut ledger = lock(&shared.state.ledger);
+        let (round, is_applier_resting) = (ledger.reads.request(), ledger.is_applier_resting);
+        drop(ledger);
         shared.leadership_waker.wake();
+        if is_applier_resting {
+            shared.signals.lead.notify_all();
+        }
         ReadTicket(shared.first_ticket + round)
     }
 

@@ -15,6 +15,7 @@ mod loader;
 mod marker;
 mod options;
 mod owned_stream;
+mod rest;
 mod retries;
 mod rings;
 mod saver;

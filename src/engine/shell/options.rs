@@ -148,6 +148,8 @@ pub struct TakeoverOptions {
     pub(crate) log_room_bytes: usize,
     pub(crate) cluster: ClusterId,
     pub(crate) members: Vec<NodeId>,
+    /// Whether a benchmark steps the lane and the clock.
+    pub(super) is_stepped: bool,
 }
 
 impl TakeoverOptions {
@@ -180,6 +182,7 @@ impl TakeoverOptions {
             log_room_bytes: usize::MAX,
             cluster,
             members: Vec::new(),
+            is_stepped: false,
         }
     }
 
@@ -187,13 +190,20 @@ impl TakeoverOptions {
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn for_bare_lane(attach_point: AttachPoint, node: NodeId) -> TakeoverOptions {
         let cluster = attach_point.cluster();
-        TakeoverOptions::new(NodeTarget::Embedded(attach_point), cluster, node, 1)
+        TakeoverOptions {
+            is_stepped: true,
+            ..TakeoverOptions::new(NodeTarget::Embedded(attach_point), cluster, node, 1)
+        }
     }
 
     /// Returns the options for a bare lane with or without bundles. Public for `bench/counts`.
     #[cfg_attr(not(internals), doc(hidden))]
     pub fn with_bundles(self, has_bundles: bool) -> TakeoverOptions {
         TakeoverOptions { has_bundles, ..self }
+    }
+
+    pub(super) fn lets_applier_rest(&self) -> bool {
+        self.spin.is_zero() && self.apply_core.is_none() && !self.is_stepped
     }
 
     pub(super) fn check(&self) -> Result<(), TakeoverError> {
