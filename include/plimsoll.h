@@ -1074,7 +1074,7 @@ plimsoll_status plimsoll_takeover_try_submit(const struct plimsoll_takeover *tak
 
 // Submits a record like plimsoll_takeover_try_submit, and says that more records follow. With bundles, the records
 // then leave together: at plimsoll_takeover_send_submitted, at the next usual submit, or when a thread waits for a
-// fate. If the program forgets that, the takeover sends them within 10 ms.
+// fate. If the program forgets that, the takeover sends them after about 10 ms.
 plimsoll_status plimsoll_takeover_try_submit_more(const struct plimsoll_takeover *takeover,
                                                   uint32_t stream,
                                                   uint32_t epoch,

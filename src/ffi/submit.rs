@@ -46,7 +46,7 @@ pub unsafe extern "C" fn plimsoll_takeover_try_submit(
 
 /// Submits a record like plimsoll_takeover_try_submit, and says that more records follow. With bundles, the records
 /// then leave together: at plimsoll_takeover_send_submitted, at the next usual submit, or when a thread waits for a
-/// fate. If the program forgets that, the takeover sends them within 10 ms.
+/// fate. If the program forgets that, the takeover sends them after about 10 ms.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn plimsoll_takeover_try_submit_more(
     takeover: *const TakeoverHandle,

@@ -32,7 +32,7 @@ impl Takeover {
 
     /// Submits a record as [`Takeover::try_submit`] does, and says that more records follow. With bundles, the records
     /// then leave together: at [`Takeover::send_submitted`], at the next usual submit, or when a thread waits for a
-    /// fate. If the program forgets that, the takeover sends them within 10 ms.
+    /// fate. If the program forgets that, the takeover sends them after about 10 ms.
     #[inline]
     pub fn try_submit_more(&self, stream: ShardId, epoch: Epoch, parts: &[&[u8]]) -> Result<Stamp, SubmitRefusal> {
         self.0.try_submit(SubmittingThread::AnyThread, stream, epoch, parts, Burst::Continues)
