@@ -34,7 +34,7 @@ use super::context::turn_stats::TurnStats;
 use super::events::Impairment;
 use super::health::HealthCheck;
 use super::health::idle::IdleWatch;
-use super::health::stall::{LATE_MIN, StallDetector};
+use super::health::stall::{CoreWaits, StallDetector};
 use super::peers::{Peers, catch_up, flow, heartbeats};
 use super::requests::Requests;
 use super::shard::{Shard, position_of};
@@ -65,8 +65,7 @@ pub struct Lane<P: Platform> {
     last_work_at: Time,
     /// The log's last write at the end of the previous turn.
     last_write: u64,
-    /// Duration of the last block, up to when the lane had its core again.
-    parked_for: Duration,
+    core_waits: CoreWaits,
     pub(super) turn_stats: TurnStats,
     stalls: StallDetector,
     /// Reused by every turn.
@@ -133,7 +132,7 @@ impl<P: Platform> Lane<P> {
             parker,
             last_work_at: now,
             last_write: 0,
-            parked_for: Duration::ZERO,
+            core_waits: CoreWaits::default(),
             turn_stats: TurnStats::default(),
             stalls: StallDetector::default(),
             log_events: Vec::with_capacity(64),
@@ -464,14 +463,11 @@ impl<P: Platform> Lane<P> {
         }
         let timeout = turn.next_wake.since(now);
         if !timeout.is_zero() && self.client_transport.before_park() {
-            // Nothing shows when an event should have woken the lane, but the system counts the time until it did.
-            // It also counts the waits in all turns since, which are recorded already.
-            let waited = self.parker.run_delay().min(self.parked_for);
-            if waited >= LATE_MIN {
+            if let Some(waited) = self.core_waits.take(now, || self.parker.run_delay()) {
                 self.context.latencies.record_turn(waited);
             }
             self.parker.park(timeout);
-            self.parked_for = self.clock.now().since(now);
+            self.core_waits.note_block(self.clock.now().since(now));
         }
     }
 }

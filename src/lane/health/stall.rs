@@ -12,11 +12,39 @@ use crate::types::Time;
 const CONTENTION_DELAY: Duration = Duration::from_millis(2);
 
 /// Lateness of a turn that counts although the turn before had no work.
-pub(crate) const LATE_MIN: Duration = Duration::from_micros(100);
+const LATE_MIN: Duration = Duration::from_micros(100);
 
 /// How long an idle lane does not spin after it found contention. Doubles while each spin meets contention again.
 const SPIN_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SPIN_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The least time between two readings of the system's count of waits. Each reading costs a system call.
+const WAITS_PERIOD: Duration = Duration::from_millis(1);
+
+/// Finds how long a woken lane has waited for its core. Nothing shows when an event should have woken the lane, but the
+/// system counts the time until it ran.
+#[derive(Debug, Default)]
+pub(crate) struct CoreWaits {
+    /// The longest block since the last reading, up to when the lane had its core again.
+    longest_block: Duration,
+    next_reading: Time,
+}
+
+impl CoreWaits {
+    pub(crate) fn note_block(&mut self, duration: Duration) {
+        self.longest_block = self.longest_block.max(duration);
+    }
+
+    /// Returns a wait of at least [`LATE_MIN`], if a reading is due and shows one. The count that `read` returns also
+    /// has the waits within turns, which are recorded already.
+    pub(crate) fn take(&mut self, now: Time, read: impl FnOnce() -> Duration) -> Option<Duration> {
+        if now < self.next_reading {
+            return None;
+        }
+        self.next_reading = now.plus(WAITS_PERIOD);
+        Some(read().min(core::mem::take(&mut self.longest_block))).filter(|waited| *waited >= LATE_MIN)
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StallDetector {
@@ -92,6 +120,20 @@ mod tests {
         assert_eq!(stalls.begin_turn(at(1050), HEARTBEAT), None);
         assert_eq!(stalls.begin_turn(at(1130), HEARTBEAT), None);
         assert_eq!(stalls.begin_turn(at(1230), HEARTBEAT), Some(Duration::from_millis(70)));
+    }
+
+    #[test]
+    fn wait_for_the_core_is_read_once_in_a_period_and_limited_by_the_longest_block() {
+        let micros = Duration::from_micros;
+        let mut waits = CoreWaits::default();
+        assert_eq!(waits.take(at(1), || micros(500)), None);
+        for block in [300, 50] {
+            waits.note_block(micros(block));
+            assert_eq!(waits.take(at(1).plus(micros(999)), || panic!("no reading is due")), None);
+        }
+        assert_eq!(waits.take(at(2), || micros(400)), Some(micros(300)));
+        waits.note_block(micros(5000));
+        assert_eq!(waits.take(at(7), || micros(99)), None);
     }
 
     #[test]
