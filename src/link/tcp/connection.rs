@@ -80,10 +80,11 @@ impl PeerConnection {
         }
     }
 
-    /// Tries every read and write of an eager connection, because no event reports that it is ready.
-    pub(super) fn assume_ready(&mut self) {
+    /// Tries every write of an eager connection, and every read for which no event would report data.
+    pub(super) fn assume_ready(&mut self, reactor: &Reactor) {
         if self.eager {
-            (self.stream.readable, self.stream.writable) = (true, true);
+            self.stream.readable |= self.stream.closed || !reactor.awaits_data(self.stream.fd());
+            self.stream.writable = true;
         }
     }
 

@@ -254,7 +254,7 @@ impl TcpLink {
                 return Ok(());
             }
         }
-        connection.assume_ready();
+        connection.assume_ready(&self.reactor);
         if connection.stream.outgoing_bytes() > 0 {
             connection.stream.flush()?;
             connection.watch_writes(&self.reactor);

@@ -100,7 +100,7 @@ pub(super) struct FramedStream {
     pub(super) readable: bool,
     pub(super) writable: bool,
     /// The other end has closed. Reading continues until it returns the reason.
-    closed: bool,
+    pub(super) closed: bool,
     /// Keys of the frames. `None`: they are plain.
     keys: Option<Box<FrameKeys>>,
     /// Whether the next frame was opened before and put back.

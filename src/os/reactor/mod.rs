@@ -152,6 +152,12 @@ impl Reactor {
         each!(self, backend => backend.register_for_park(fd, owner, key))
     }
 
+    /// Whether a descriptor of [`Reactor::register_for_park`] is still watched since a block. Its next data is then
+    /// reported, so its owner need not read it before.
+    pub(crate) fn awaits_data(&self, fd: BorrowedFd<'_>) -> bool {
+        matches!(&self.inner.backend, ReactorBackend::Uring(uring) if uring.borrow().awaits_data(fd))
+    }
+
     /// Sets whether a descriptor of [`Reactor::register_for_park`] also reports writability, for unsent data.
     pub fn watch_writes(&self, fd: BorrowedFd<'_>, on: bool) {
         each!(self, backend => backend.watch_writes(fd, on))

@@ -354,6 +354,24 @@ fn completion_queue_overflow_loses_no_events() {
     });
 }
 
+#[test]
+fn park_registration_awaits_data_from_a_block_until_it_reports_some() {
+    over_each(|mut reactor| {
+        let (ours, mut theirs) = pair();
+        reactor.register_for_park(ours.as_fd(), FdOwner::Link, 1).unwrap();
+        assert!(!reactor.awaits_data(ours.as_fd()));
+        reactor.park(Duration::from_millis(1));
+        assert_eq!(reactor.awaits_data(ours.as_fd()), reactor.kind() == ReactorKind::Uring);
+        theirs.write_all(b"x").unwrap();
+        while reactor.awaits_data(ours.as_fd()) {
+            reactor.poll();
+        }
+        assert!(
+            reactor.kind() == ReactorKind::Epoll || reactor.next_ready(FdOwner::Link).is_some_and(|it| it.readable)
+        );
+    });
+}
+
 /// A descriptor that its owner reads in every turn causes no events while the lane is awake, but ends a block.
 #[test]
 fn park_registrations_report_only_while_blocked() {

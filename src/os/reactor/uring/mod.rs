@@ -140,6 +140,11 @@ impl Uring {
         Ok(())
     }
 
+    pub(super) fn awaits_data(&self, fd: BorrowedFd<'_>) -> bool {
+        let token = self.table.token_of(fd.as_raw_fd());
+        self.parked.iter().any(|parked| Some(parked.token) == token && parked.read_armed)
+    }
+
     pub(super) fn watch_writes(&mut self, fd: BorrowedFd<'_>, on: bool) {
         let Some(token) = self.table.token_of(fd.as_raw_fd()) else { return };
         if let Some(parked) = self.parked.iter_mut().find(|parked| parked.token == token) {
