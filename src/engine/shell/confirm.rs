@@ -51,7 +51,8 @@ impl Takeover {
     pub fn begin_read(&self) -> ReadTicket {
         let shared = &self.0;
         let mut ledger = lock(&shared.state.ledger);
-        let (round, is_applier_resting) = (ledger.reads.request(), ledger.is_applier_resting);
+        let round = ledger.reads.request();
+        let is_applier_resting = ledger.is_applier_resting;
         drop(ledger);
         shared.leadership_waker.wake();
         if is_applier_resting {
