@@ -45,7 +45,7 @@ pub(super) struct PeerConnection {
     pub(super) deadline: Time,
     /// A send has failed. The next poll closes the connection.
     pub(super) error: Option<StreamError>,
-    /// Read in every poll. The reactor watches the connection only while the lane blocks.
+    /// Read without an event, except from a block of the lane until the reactor reports data.
     pub(super) eager: bool,
     pub(super) watches_writes: bool,
 }

@@ -10,8 +10,8 @@ use crate::link::udp::socket::busy_poll;
 use crate::os::reactor::{FdOwner, Reactor};
 use crate::types::Time;
 
-/// Up to this number of peers, polls read without a readiness event. Waiting for the event would cost a commit one
-/// more system call. With more peers, the reads that find nothing would cost more.
+/// Up to this number of peers, a lane that has not blocked reads without a readiness event. Waiting for the event would
+/// cost a commit one more system call. With more peers, the reads that find nothing would cost more.
 const EAGER_PEERS_MAX: usize = 4;
 
 impl PeerConnection {

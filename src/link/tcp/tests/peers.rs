@@ -63,6 +63,32 @@ fn link_that_polls_the_card_reads_all_peers_in_every_turn() {
 }
 
 #[test]
+fn socket_that_the_reactor_watches_is_read_after_its_event_or_its_failure() {
+    on_every_reactor(|reactor| {
+        let (mut one, mut two) = connected(reactor);
+        let (head, body) = peer_frame(64);
+        for round in 1..=2 {
+            let slot = two.link.slots.iter().position(Option::is_some).unwrap();
+            let fd = |node: &Node| node.link.reactor.awaits_data(node.link.slots[slot].as_ref().unwrap().stream.fd());
+            let is_uring = two.link.reactor.kind() == crate::os::reactor::ReactorKind::Uring;
+            while is_uring && !fd(&two) {
+                crate::io::Parker::park(&mut two.link.reactor.clone(), core::time::Duration::from_millis(1));
+                two.link.collect_readiness(crate::types::Time(0));
+            }
+            let connection = two.link.slots[slot].as_mut().unwrap();
+            for is_closed in [true, false] {
+                connection.stream.closed = is_closed;
+                connection.stream.readable = false;
+                connection.assume_ready(&two.link.reactor);
+                assert_eq!(connection.stream.readable, is_closed || !is_uring);
+            }
+            one.link.send(NodeId(2), &[&head, &body]).unwrap();
+            pump(&mut [&mut one, &mut two], |nodes| nodes[1].frames.len() == round);
+        }
+    });
+}
+
+#[test]
 fn frames_of_every_size_arrive_whole_and_in_order_both_ways() {
     on_every_reactor(|reactor| {
         let (mut one, mut two) = connected(reactor);
