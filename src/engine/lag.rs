@@ -99,6 +99,8 @@ impl LagWatch {
 
     fn watch_crawl(&mut self, sample: ApplierSample, is_late: bool, options: &LeadershipOptions, ledger: &Ledger) {
         let now = sample.now;
+        // The applier may have begun with a record that the ledger's watermark does not cover yet.
+        let is_late = is_late || ledger.task == ApplierTask::Applying && sample.stalled_for > options.patience;
         if is_late {
             self.lagged_at = Some(now);
         }

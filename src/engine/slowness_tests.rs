@@ -121,9 +121,21 @@ fn crawls_after(engine: &mut WatchedEngine, first_tick: u64, ticks_per_record: u
 fn leader_yields_after_a_lasting_lag_and_later_the_next_time() {
     let mut engine = WatchedEngine::default();
     assert_eq!(crawls_after(&mut engine, 0, 3 * TICKS_PER_SECOND), Some(11));
-    assert_eq!(crawls_after(&mut engine, 100 * TICKS_PER_SECOND, 3 * TICKS_PER_SECOND), Some(22));
+    assert_eq!(crawls_after(&mut engine, 100 * TICKS_PER_SECOND, 3 * TICKS_PER_SECOND), Some(21));
     assert_eq!(crawls_after(&mut WatchedEngine::default(), 0, TICKS_PER_SECOND / 2), None);
     assert_eq!(crawls_after(&mut WatchedEngine::default(), 0, 100 * TICKS_PER_SECOND), None, "one long callback");
+}
+
+#[test]
+fn leader_yields_if_only_its_applier_hears_of_the_safe_records() {
+    let mut engine = WatchedEngine::default();
+    engine.ledger.granted = Some(Epoch(0));
+    let crawls_at = (0..60 * TICKS_PER_SECOND).find(|&tick| {
+        let applied = 1 + tick / (3 * TICKS_PER_SECOND);
+        engine.step(tick, applied, applied);
+        engine.lag.is_crawling()
+    });
+    assert_eq!(crawls_at.map(|tick| tick / TICKS_PER_SECOND), Some(11));
 }
 
 #[test]
