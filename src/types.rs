@@ -8,6 +8,7 @@ mod digest;
 mod histogram;
 mod level;
 mod members;
+pub(crate) mod pace;
 mod printable;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod random;

@@ -10,9 +10,9 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::pacer::Pacer;
 use crate::io::Clock;
 use crate::raft::{Raft, Role};
+use crate::types::pace::{BulkPace, CommitBudget};
 use crate::types::{EntryId, Histogram, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
@@ -42,8 +42,30 @@ pub(crate) struct Latencies {
     probes: Vec<Probe>,
     /// The number of probes that watch an entry.
     watching: usize,
-    /// Derives the rate of catch-ups from the stage [`RecordStage::Disk`].
-    pub(crate) pacer: Pacer,
+    pub(crate) catch_up: CatchUpPace,
+}
+
+/// The rate at which a lane sends old entries beyond its own load. It follows the stage [`RecordStage::Commit`].
+#[derive(Default)]
+pub(crate) struct CatchUpPace {
+    pub(crate) is_running: bool,
+    pub(crate) pace: BulkPace,
+    budget: CommitBudget,
+    committed_at: Option<Time>,
+}
+
+impl CatchUpPace {
+    fn on_commit(&mut self, now: Time, took: Duration) {
+        self.committed_at = Some(now);
+        if self.budget.record(took, self.is_running && !self.pace.is_slowest(now)) {
+            self.pace.give_way(now);
+        }
+    }
+
+    /// Whether the lane has committed nothing for this long, so that a catch-up disturbs nobody.
+    pub(crate) fn is_idle(&self, now: Time, period: Duration) -> bool {
+        self.committed_at.is_none_or(|at| now.since(at) > period)
+    }
 }
 
 /// Measures a stage that a later input of the lane completes.
@@ -161,8 +183,9 @@ impl Latencies {
                 if probe.stage == RecordStage::Commit && self.is_detailed {
                     self.apply.record(self.applied_at.since(now));
                     self.reply.record(self.replied_at.since(self.applied_at));
-                } else if probe.stage == RecordStage::Disk {
-                    self.pacer.record(now, now.since(appended_at));
+                }
+                if probe.stage == RecordStage::Commit {
+                    self.catch_up.on_commit(now, now.since(appended_at));
                 }
             }
             let has_lost_leader = probe.stage != RecordStage::Disk && raft.role() != Role::Leader;

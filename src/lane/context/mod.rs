@@ -11,7 +11,6 @@ mod engine_states;
 pub(super) mod engines;
 pub(super) mod latencies;
 pub(super) mod outbox;
-pub(super) mod pacer;
 pub(super) mod rejections;
 mod reserved;
 pub(super) mod rests;

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | commits depend on the peer | [`WINDOW_BYTES`] |
 //! | the log has grown: the peer gets half as much again, so it gains under any load | [`WINDOW_BYTES`] |
-//! | the [pacer](crate::lane::pacer) allows it, or the lane is idle | [`SPARE_WINDOW_BYTES`] |
+//! | the [pace](crate::types::pace) allows it, or the lane is idle | [`SPARE_WINDOW_BYTES`] |
 //!
 //! A shard leaves this order if its clients wait for the peer and it lacks little, or if it would block the order.
 
@@ -97,7 +97,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         }
         cx.timers.wake_by(cx.catch_ups.peers[slot].look_at);
     }
-    cx.latencies.pacer.is_catching_up = !cx.catch_ups.lagging.is_empty();
+    cx.latencies.catch_up.is_running = !cx.catch_ups.lagging.is_empty();
 }
 
 /// Starts a round if one is due. Returns when to look again, unless the peer answers or a read ends earlier.
@@ -129,7 +129,7 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
     let sent_bytes = send_round(shards, cx, slot, offset + round_bytes);
     if cause == RoundCause::Pace {
         // A round with few entries may have needed a whole read.
-        cx.latencies.pacer.charge(cx.now, sent_bytes.max(ROUND_BYTES / 2));
+        cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(ROUND_BYTES / 2));
     } else {
         let peer = &mut cx.catch_ups.peers[slot];
         peer.owed_bytes = peer.owed_bytes.saturating_sub(sent_bytes);
@@ -144,7 +144,7 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
 /// Returns the cause and the size of a round that may start now, or else when one may.
 fn choose_round<P: Platform>(cx: &Context<P>, slot: usize, survey: &Survey) -> Result<(RoundCause, u64), Time> {
     let owed_bytes = cx.catch_ups.peers[slot].owed_bytes;
-    let pacer = &cx.latencies.pacer;
+    let catch_up = &cx.latencies.catch_up;
     if survey.in_flight_bytes >= WINDOW_BYTES {
         Err(Time::NEVER)
     } else if survey.is_needed {
@@ -153,12 +153,12 @@ fn choose_round<P: Platform>(cx: &Context<P>, slot: usize, survey: &Survey) -> R
         Ok((RoundCause::Load, owed_bytes.min(ROUND_BYTES_MAX)))
     } else if survey.in_flight_bytes >= SPARE_WINDOW_BYTES {
         Err(Time::NEVER)
-    } else if pacer.is_idle(cx.now, cx.options.election_timeout) {
+    } else if catch_up.is_idle(cx.now, cx.options.election_timeout) {
         Ok((RoundCause::Hurry, ROUND_BYTES_MAX))
-    } else if cx.now >= pacer.next_at() {
+    } else if cx.now >= catch_up.pace.next_at() {
         Ok((RoundCause::Pace, ROUND_BYTES))
     } else {
-        Err(pacer.next_at())
+        Err(catch_up.pace.next_at())
     }
 }
 

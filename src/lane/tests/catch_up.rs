@@ -1,4 +1,4 @@
-//! A follower that has fallen behind gets the log in its order, at a pace that depends on the leader's writes.
+//! A follower that has fallen behind gets the log in its order, at a pace that depends on the leader's commits.
 
 use super::trio::{TIMEOUT, Trio};
 use super::*;
@@ -121,9 +121,9 @@ fn young_records_of_quiet_shards_come_after_older_records() {
 #[test]
 fn slow_writes_slow_a_catch_up_unless_the_majority_needs_the_follower() {
     let mut times = Vec::new();
-    for (turns, is_needed) in [(1, false), (4, false), (4, true)] {
-        let mut trio = with_backlog(2, 2, 100_000, 16 * MIB);
-        trio.step = Duration::from_micros(100);
+    for (turns, is_needed) in [(1, false), (12, false), (12, true)] {
+        let mut trio = with_backlog(2, 2, 100_000, 32 * MIB);
+        trio.step = Duration::from_micros(250);
         for _ in 0..200 {
             write_slowly(&mut trio, 1, b"usual");
         }
@@ -131,9 +131,10 @@ fn slow_writes_slow_a_catch_up_unless_the_majority_needs_the_follower() {
         if is_needed {
             trio.isolate(1);
         }
+        trio.run_until(10 * TIMEOUT, |trio| received_bytes(trio) > 0);
         times.push(trio.run_until(20 * TIMEOUT, |trio| {
             write_slowly(trio, turns, b"measured");
-            received_bytes(trio) > 15 * MIB
+            received_bytes(trio) > 31 * MIB
         }));
     }
     let [fast, slow, needed] = times[..] else { unreachable!() };
