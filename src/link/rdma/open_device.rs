@@ -72,6 +72,9 @@ impl From<VerbError> for SetupError {
     }
 }
 
+/// The queue entries that a send may take. mlx5 counts blocks of 64 bytes, and rounds their sum up to a power of two.
+const ENTRIES_PER_SEND: usize = 8;
+
 impl OpenDevice {
     /// Chooses and opens a device, and registers the memory of all paths.
     pub(super) fn open(options: &RdmaOptions, pool: &BufferPool) -> Result<(OpenDevice, RdmaPort), RdmaError> {
@@ -85,7 +88,8 @@ impl OpenDevice {
         let port = device.port(port.number, gid).map_err(refused)?;
         let RdmaOptions { slots, slot_bytes, traffic_class, service_level, pkey_index, timeout, .. } = *options;
         let staging_bytes = (slots * slot_bytes / 4).max(4 * slot_bytes);
-        let sizes = QueueSizes { slots, slot_bytes, sends: slots, staging_bytes, gather_parts: limits.gather_parts };
+        let sends = slots.min(limits.queue_entries / ENTRIES_PER_SEND).max(1);
+        let sizes = QueueSizes { slots, slot_bytes, sends, staging_bytes, gather_parts: limits.gather_parts };
         let (peers, per_path) = (options.peers.len(), sizes.slots + sizes.sends);
         if slots > limits.queue_entries || per_path * peers.max(1) > limits.completions {
             return Err(RdmaError(format!(

@@ -42,8 +42,8 @@ pub(in super::super) struct RdmaPort {
     pub(in super::super) lid: u16,
     pub(in super::super) gid_index: u8,
     pub(in super::super) gid: [u8; 16],
-    /// Whether the link layer is Ethernet, which addresses by GID instead of local id.
-    pub(in super::super) ethernet: bool,
+    /// Whether packets need a global routing header: on Ethernet, and on an InfiniBand port that demands it.
+    pub(in super::super) needs_global_route: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,12 @@ pub(in super::super) enum DeviceEvent {
     /// An event that needs no action.
     Other(i32),
 }
+
+/// `IBV_LINK_LAYER_ETHERNET` of verbs.h.
+const LINK_LAYER_ETHERNET: u8 = 2;
+
+/// `IBV_QPF_GRH_REQUIRED` of verbs.h.
+const GRH_REQUIRED: u8 = 1;
 
 impl RdmaPort {
     /// Maximum payload bytes per packet.
@@ -133,7 +139,7 @@ impl RdmaDevice {
             lid: attributes.lid,
             gid_index: gid.index,
             gid: gid.address.octets(),
-            ethernet: attributes.link_layer == 2,
+            needs_global_route: attributes.link_layer == LINK_LAYER_ETHERNET || attributes.flags & GRH_REQUIRED != 0,
         })
     }
 

@@ -16,8 +16,9 @@ const RETRIES: u8 = 7;
 const RNR_TIMER: u8 = 12;
 const RNR_RETRIES: u8 = 6;
 
-/// Maximum bytes sent inline, if the device supports it. Enough for heartbeats, acknowledgements and small records.
-const INLINE_BYTES: u32 = 220;
+/// The limits for inline data to try, in bytes. The first is enough for heartbeats, acknowledgements and small records.
+/// Intel's E810 allows 101.
+const INLINE_BYTES: [u32; 6] = [220, 128, 96, 64, 32, 0];
 
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct QueueSizes {
@@ -72,7 +73,7 @@ impl RawQueuePair {
         let mut wanted: sys::ibv_qp_init_attr = unsafe { zeroed() };
         let mut raw = None;
         // Some devices fail instead of lowering the requested inline size.
-        for inline_bytes in [INLINE_BYTES, 0] {
+        for inline_bytes in INLINE_BYTES {
             wanted.send_cq = completions.raw();
             wanted.recv_cq = completions.raw();
             wanted.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
@@ -145,7 +146,7 @@ impl RawQueuePair {
                 attributes.rq_psn = from.psn;
                 attributes.min_rnr_timer = RNR_TIMER;
                 attributes.ah_attr.dlid = from.lid;
-                attributes.ah_attr.is_global = port.ethernet.into();
+                attributes.ah_attr.is_global = port.needs_global_route.into();
                 attributes.ah_attr.grh.dgid = sys::ibv_gid { raw: from.gid };
                 attributes.ah_attr.grh.sgid_index = port.gid_index;
                 attributes.ah_attr.grh.hop_limit = 64;
