@@ -155,6 +155,19 @@ int plimsoll_dpdk_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, i
     return rte_eth_dev_configure(port, queues, queues, &conf);
 }
 
+static int on_reset(uint16_t port, enum rte_eth_event_type event, void *sink, void *result)
+{
+    (void)event;
+    (void)result;
+    (*(void (**)(uint16_t))sink)(port);
+    return 0;
+}
+
+int plimsoll_dpdk_port_report_resets(uint16_t port, void (*const *sink)(uint16_t))
+{
+    return rte_eth_dev_callback_register(port, RTE_ETH_EVENT_INTR_RESET, on_reset, (void *)sink);
+}
+
 /* Virtual functions and virtio filter VLANs whether or not the offload is on. A port without a filter passes all. */
 int plimsoll_dpdk_port_join_vlan(uint16_t port, uint16_t vlan)
 {

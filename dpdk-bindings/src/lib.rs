@@ -119,6 +119,8 @@ functions! {
     pub fn rte_eth_dev_start(port: u16) -> c_int;
     /// Stops a port. No thread may be in one of its bursts.
     pub fn rte_eth_dev_stop(port: u16) -> c_int;
+    /// Resets a port, which must then be configured again.
+    pub fn rte_eth_dev_reset(port: u16) -> c_int;
     /// Sets the MTU of a configured port. A port that shares its interface with the kernel also sets the kernel's.
     pub fn rte_eth_dev_set_mtu(port: u16, mtu: u16) -> c_int;
     /// Frees a pool. All of its buffers must have been returned.
@@ -153,6 +155,8 @@ functions! {
         tx_checksums: c_int,
         rx_checksums: c_int,
     ) -> c_int;
+    /// Lets libdpdk's interrupt thread call `*sink` with the port whenever the port needs a reset. `sink` must stay valid.
+    pub fn plimsoll_dpdk_port_report_resets(port: u16, sink: *const extern "C" fn(u16)) -> c_int;
     /// Configures one queue per direction. Lowers the lengths to those that the port supports.
     pub fn plimsoll_dpdk_queue_setup(
         port: u16,

@@ -166,6 +166,18 @@ mod tests {
     }
 
     #[test]
+    fn an_e810_card_needs_its_package_and_its_virtual_function_does_not() {
+        let fake = machine_with("0x8086", "vfio-pci");
+        fake.put("dev/vfio/5", "");
+        fake.put(&format!("{DEVICE}/device"), "0x1889\n");
+        expect_port(&fake, CARD, Rating::Ok, "vfio-pci", "");
+        fake.put(&format!("{DEVICE}/device"), "0x1592\n");
+        expect_port(&fake, CARD, Rating::Missing, "ice.pkg", "volume");
+        fake.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
+        expect_port(&fake, CARD, Rating::Ok, "vfio-pci", "");
+    }
+
+    #[test]
     fn a_card_without_an_iommu_needs_huge_pages() {
         for driver in ["uio_pci_generic", "vfio-pci"] {
             let fake = machine_with("0x8086", driver);

@@ -24,6 +24,40 @@ pub(crate) struct CardProblem {
     pub(crate) advice: String,
 }
 
+const VENDOR_INTEL: &str = "0x8086";
+
+/// The directories in which DPDK's driver ice looks for the package of its cards.
+const ICE_DIRECTORIES: [&str; 2] = ["lib/firmware/updates/intel/ice/ddp", "lib/firmware/intel/ice/ddp"];
+
+/// Cards whose driver in DPDK needs special care.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CardFamily {
+    /// Intel's Ethernet 800 series, without its virtual functions.
+    Ice,
+    /// ConnectX-4 and later.
+    Mlx5,
+}
+
+/// Returns the family of a card, on the machine whose files are under `root`.
+pub(crate) fn family(root: &Path, address: &str) -> Option<CardFamily> {
+    let device = root.join("sys/bus/pci/devices").join(address);
+    if link_target(&device.join("driver")).is_some_and(|driver| driver == "mlx5_core") {
+        return Some(CardFamily::Mlx5);
+    }
+    let read = |name| fs::read_to_string(device.join(name)).ok();
+    let model = u16::from_str_radix(read("device")?.trim().strip_prefix("0x")?, 16).ok()?;
+    let is_ice = matches!(
+        model,
+        0x124c..=0x124f | 0x12d1..=0x12de | 0x151d | 0x1591..=0x1593 | 0x1599..=0x159b | 0x188a..=0x189a | 0x579c..=0x579f
+    );
+    (is_ice && read("vendor")?.trim() == VENDOR_INTEL).then_some(CardFamily::Ice)
+}
+
+fn has_ice_package(root: &Path) -> bool {
+    let mut files = ICE_DIRECTORIES.iter().flat_map(|directory| fs::read_dir(root.join(directory))).flatten().flatten();
+    files.any(|file| file.file_name().to_string_lossy().contains(".pkg"))
+}
+
 /// Returns the full PCI address if `name` is one, such as `0000:01:00.0` or `01:00.0`.
 pub(crate) fn parse_address(name: &str) -> Option<String> {
     let is_hex = |part: &str| !part.is_empty() && part.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -63,6 +97,10 @@ pub(crate) fn check_card(root: &Path, address: &str, has_huge_pages: bool) -> Re
             shell_word(address)
         );
         return problem(&format!("is bound to {driver}"), &advice);
+    }
+    if family(root, address) == Some(CardFamily::Ice) && !has_ice_package(root) {
+        let advice = "apt-get install firmware-misc-nonfree; give a container that directory as a volume";
+        return problem("needs ice.pkg, which is not in /lib/firmware/intel/ice/ddp", advice);
     }
     // Without an IOMMU, vfio-pci gives the group's file another name.
     let group = link_target(&device.join("iommu_group")).filter(|_| driver == "vfio-pci");

@@ -16,7 +16,7 @@ use rustix::fs::{Access, access};
 
 use super::{DpdkError, control, diagnostics, host, stale_dirs};
 use crate::os::fork::ForkGeneration;
-use crate::os::pci;
+use crate::os::pci::{self, CardFamily};
 
 /// Log levels of libdpdk. Warnings and more urgent lines are kept.
 const LEVEL_WARNING: c_int = 5;
@@ -81,7 +81,8 @@ pub(super) fn start(arguments: &[String], memory_mib: u64) -> Result<(), DpdkErr
 fn run(arguments: &[String], memory_mib: u64, started: &Sender<Result<(), DpdkError>>) {
     // The threads that DPDK starts inherit the cores of this one.
     crate::os::affinity::use_all_cores();
-    let arguments = with_defaults(arguments, memory_mib, huge_pages());
+    let arguments = with_low_latency(arguments, |address| pci::family(Path::new("/"), address));
+    let arguments = with_defaults(&arguments, memory_mib, huge_pages());
     HAS_HUGE_PAGES.get_or_init(|| !arguments.iter().any(|argument| argument == "--no-huge"));
     let jobs = control::open();
     let result = initialise(arguments);
@@ -120,6 +121,26 @@ fn initialise(arguments: Vec<String>) -> Result<(), DpdkError> {
     // SAFETY: the pattern ends with a zero byte.
     unsafe { sys::plimsoll_dpdk_log_level(MEMIF_LOG.as_ptr(), LEVEL_DEBUG) };
     Ok(())
+}
+
+/// Gives each allowed card the driver's argument for low latency, unless the card has a value for it.
+fn with_low_latency(arguments: &[String], family_of: impl Fn(&str) -> Option<CardFamily>) -> Vec<String> {
+    let mut all = arguments.to_vec();
+    for (at, argument) in arguments.iter().enumerate() {
+        let is_value = at > 0 && ["-a", "--allow"].contains(&arguments[at - 1].as_str());
+        let joined = argument.strip_prefix("--allow=").or_else(|| argument.strip_prefix("-a"));
+        let Some(card) = joined.or(is_value.then_some(argument)) else { continue };
+        let mut parts = card.split(',');
+        let setting = match parts.next().and_then(pci::parse_address).and_then(|address| family_of(&address)) {
+            Some(CardFamily::Ice) => "rx_low_latency=1",
+            Some(CardFamily::Mlx5) => "txqs_min_inline=1",
+            None => continue,
+        };
+        if !parts.any(|part| part.split('=').next() == setting.split('=').next()) {
+            all[at] = format!("{argument},{setting}");
+        }
+    }
+    all
 }
 
 /// Adds defaults: all cores for DPDK's threads, separate runtime files, and huge pages only if some are free.
@@ -205,6 +226,23 @@ mod tests {
         assert_eq!(with_defaults(&said, 80, HugePages::None), said);
         let said = owned(&["--in-memory", "-c1", "--telemetry"]);
         assert_eq!(with_defaults(&said, 80, HugePages::None), said);
+    }
+
+    #[test]
+    fn allowed_cards_get_their_argument_for_low_latency() {
+        let family_of = |address: &str| match address {
+            "0000:01:00.0" => Some(CardFamily::Ice),
+            "0000:02:00.0" => Some(CardFamily::Mlx5),
+            _ => None,
+        };
+        for (given, expected) in [
+            ("-a 01:00.0 -a02:00.0,x=1", "-a 01:00.0,rx_low_latency=1 -a02:00.0,x=1,txqs_min_inline=1"),
+            ("--allow=01:00.0 --allow 03:00.0", "--allow=01:00.0,rx_low_latency=1 --allow 03:00.0"),
+            ("-a 01:00.0,rx_low_latency=0 -b 02:00.0", "-a 01:00.0,rx_low_latency=0 -b 02:00.0"),
+        ] {
+            let given = Vec::from_iter(given.split(' ').map(str::to_owned));
+            assert_eq!(with_low_latency(&given, family_of).join(" "), expected);
+        }
     }
 
     #[test]

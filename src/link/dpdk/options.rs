@@ -2,6 +2,7 @@
 
 use core::fmt;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use super::host::{AF_PACKET, MEMIF};
 use super::stack::Interface;
@@ -10,6 +11,7 @@ use crate::limits::{
     DPDK_BURST_FRAMES, DPDK_FORWARD_FRAMES_MAX, DPDK_MTU_BYTES_MAX, DPDK_MTU_BYTES_MIN, DPDK_PORTS_MAX,
     DPDK_QUEUE_FRAMES_MAX, DPDK_QUEUE_FRAMES_MIN, LANES_MAX,
 };
+use crate::os::pci::{self, CardFamily};
 use crate::wire::ethernet::{ETHERNET_BYTES, Mac, VLAN_ID_MAX, VLAN_TAG_BYTES};
 
 /// Bytes that drivers add to the MTU when they decide whether a frame fits a buffer: header, two tags and the CRC.
@@ -147,13 +149,16 @@ impl DpdkOptions {
         let rings: u32 = self.ports.iter().map(|port| 2 * u32::from(port.rounded_queue_frames())).sum();
         let waiting = (1 + self.ports.len() as u32) * DPDK_BURST_FRAMES as u32;
         // A pool may keep twice its cache size aside for the lane's thread.
-        rings + waiting + DPDK_FORWARD_FRAMES_MAX + 4 * DPDK_BURST_FRAMES as u32
+        let own_cache = 4 * DPDK_BURST_FRAMES as u32;
+        // Each lane that frees forwarded frames keeps them, until it has one and a half times the cache size.
+        let other_caches = u32::from(self.lanes.saturating_sub(1)) * 3 * DPDK_BURST_FRAMES as u32;
+        rings + waiting + DPDK_FORWARD_FRAMES_MAX + own_cache + other_caches
     }
 
     /// Memory for the frames and for DPDK itself, without huge pages, in MiB.
     pub(super) fn memory_mib(&self) -> u64 {
         // The drivers are not known yet.
-        let longest = self.ports.iter().map(|port| port.buffer_bytes(E1000_EM)).max().unwrap_or(0);
+        let longest = self.ports.iter().map(|port| buffer_bytes(port.mtu_max(), E1000_EM)).max().unwrap_or(0);
         let frame_bytes = u64::from(longest) + 512;
         let frames = u64::from(self.frames_per_lane()) * u64::from(self.lanes) * frame_bytes;
         64_u64.max(48 + (frames >> 20))
@@ -204,20 +209,21 @@ impl DpdkOptions {
 }
 
 impl DpdkPortOptions {
+    /// The largest MTU that the port may get. A card that the kernel shares may have a larger MTU than `mtu`.
+    fn mtu_max(&self) -> u16 {
+        let is_shared = |address: String| pci::family(Path::new("/"), &address) == Some(CardFamily::Mlx5);
+        match &self.device {
+            DpdkDevice::Name(name) if pci::parse_address(name).is_some_and(is_shared) => DPDK_MTU_BYTES_MAX,
+            _ => self.mtu,
+        }
+    }
+
     pub(super) fn interface(&self, mac: Mac, network: DpdkNetwork) -> Interface {
         Interface { mac, address: self.address, prefix_bits: self.prefix_bits, network }
     }
 
     pub(super) fn rounded_queue_frames(&self) -> u16 {
         self.queue_frames.next_power_of_two()
-    }
-
-    /// Returns the length of a buffer that holds a whole frame after the driver has rounded it down. Most round to 128
-    /// bytes or 1 KiB. A power of two does not suit all: 16 KiB exceed the length field of vmxnet3.
-    pub(super) fn buffer_bytes(&self, driver: &str) -> u16 {
-        // Some drivers split frames into pieces of 2 KiB.
-        let bytes = (self.mtu + FRAME_OVERHEAD_BYTES).max(2048);
-        if driver == E1000_EM { bytes.next_power_of_two() } else { bytes.next_multiple_of(1024) }
     }
 }
 
@@ -228,6 +234,14 @@ impl fmt::Display for DpdkDevice {
             DpdkDevice::Id(id) => write!(f, "{id}"),
         }
     }
+}
+
+/// Returns the length of a buffer that holds a whole frame after the driver has rounded it down. Most round to 128
+/// bytes or 1 KiB. A power of two does not suit all: 16 KiB exceed the length field of vmxnet3.
+pub(super) fn buffer_bytes(mtu: u16, driver: &str) -> u16 {
+    // Some drivers split frames into pieces of 2 KiB.
+    let bytes = (mtu + FRAME_OVERHEAD_BYTES).max(2048);
+    if driver == E1000_EM { bytes.next_power_of_two() } else { bytes.next_multiple_of(1024) }
 }
 
 #[cfg(test)]
@@ -242,11 +256,17 @@ mod tests {
     #[test]
     fn buffers_hold_a_frame_after_the_driver_has_rounded_them() {
         for mtu in DPDK_MTU_BYTES_MIN..=DPDK_MTU_BYTES_MAX {
-            let bytes = port(mtu, 512).buffer_bytes("net_ixgbe");
+            let bytes = buffer_bytes(mtu, "net_ixgbe");
             assert!(bytes / 1024 * 1024 >= mtu + 26 && bytes < 16_384, "{mtu}: {bytes}");
-            assert!(1 << port(mtu, 512).buffer_bytes(E1000_EM).ilog2() >= mtu + 26, "{mtu}");
+            assert!(1 << buffer_bytes(mtu, E1000_EM).ilog2() >= mtu + 26, "{mtu}");
         }
-        assert_eq!(port(1500, 512).buffer_bytes(E1000_EM), 2048);
+        assert_eq!(buffer_bytes(1500, E1000_EM), 2048);
+    }
+
+    #[test]
+    fn pools_cover_the_caches_of_all_lanes() {
+        let with = |lanes| DpdkOptions { eal: vec![], ports: vec![port(1500, 512)], udp_port: 1, lanes, peers: 1 };
+        assert_eq!(with(9).frames_per_lane() - with(1).frames_per_lane(), 8 * 192);
     }
 
     #[test]

@@ -18,6 +18,7 @@
 mod drops;
 mod lookup;
 mod port;
+mod reset;
 mod sharing;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ use self::lookup::port_id;
 use self::sharing::SharedInterface;
 use super::control::{self, ControlJob};
 use super::mbuf::{self, EthernetFrame, FramePool, FrameRing};
+use super::options::buffer_bytes;
 use super::reconnect::{self, ReconnectTimer};
 use super::stack::Interface;
 use super::{DpdkError, DpdkNetwork, DpdkOptions, diagnostics};
@@ -86,6 +88,9 @@ pub(super) struct EthPort {
     pub(super) driver: String,
     pub(super) interface: Interface,
     pub(super) tx_checksums: bool,
+    rx_checksums: bool,
+    /// The longest packet that the port receives. A shared port keeps the kernel's MTU, if that is larger.
+    mtu: u16,
     /// Length of each queue: at most the requested one and what the port supports.
     queue_frames: AtomicU16,
     /// Whether every lane's datagrams arrive on its own queue.
@@ -204,7 +209,7 @@ impl DpdkHost {
         let mut frame_bytes = 0;
         for ((wanted, &network), &id) in options.ports.iter().zip(networks).zip(ids) {
             let port = EthPort::configure(id, wanted, network, options)?;
-            frame_bytes = frame_bytes.max(wanted.buffer_bytes(&port.driver));
+            frame_bytes = frame_bytes.max(buffer_bytes(port.mtu, &port.driver));
             ports.push(port);
         }
         let mut lanes = Vec::new();
@@ -226,9 +231,12 @@ impl DpdkHost {
             let (in_use, in_burst) = (AtomicBool::new(false), CachePadded::default());
             lanes.push(LaneSlot { in_use, in_burst, pools, forwarded });
         }
-        for (port, wanted) in ports.iter_mut().zip(&options.ports) {
+        for port in &mut ports {
             port.isolate_tap(options)?;
-            port.set_mtu(wanted.mtu);
+            if let Err(DpdkError(remark)) = port.set_mtu() {
+                // The link finds the longest datagram that arrives.
+                port.remarks.push(remark);
+            }
         }
         let has_forwarding = options.lanes > 1 || ports.iter().any(|port| port.sharing.is_some());
         let generation = CachePadded::new(AtomicU32::new(0));
@@ -300,7 +308,10 @@ impl DpdkHost {
 
     /// Checks every link, and reconnects memif clients that are due.
     fn poll_links(&self, reporter: &mut Reporter) {
-        for port in &self.ports {
+        for (at, port) in self.ports.iter().enumerate() {
+            if port.link.load() != PortState::Gone && !self.reset_if_due(at, reporter) {
+                continue;
+            }
             let link = port.poll_link();
             if port.link.swap(link) != link {
                 self.generation.fetch_add(1, Ordering::Release);

@@ -74,14 +74,9 @@ impl EthPort {
             Some(interface) => SharedInterface::isolate(id, &name, interface)?,
             None => None,
         };
-        let (tx_checksums, rx_checksums) = (info.tx_checksums == 1, info.rx_checksums == 1);
-        // SAFETY: the port exists and is stopped, and nothing else uses it yet.
-        let ret = unsafe {
-            sys::plimsoll_dpdk_port_configure(id, options.lanes, wanted.mtu, tx_checksums.into(), rx_checksums.into())
-        };
-        if ret != 0 {
-            return Err(DpdkError::failed(format_args!("port {name} cannot be configured"), ret));
-        }
+        // Some drivers give the kernel's interface the configured MTU, also if that is smaller.
+        let kernel_mtu = sharing.as_ref().and_then(SharedInterface::mtu).unwrap_or(0).min(info.mtu_max.into());
+        let mtu = wanted.mtu.max(kernel_mtu as u16);
         let memif_client_id = options.memif_client_id(&name).filter(|_| driver == MEMIF);
         let below = (driver == AF_PACKET).then(|| options.kernel_interface(&name));
         let kernel_interface = below.flatten().filter(|_| Path::new(INTERFACES).exists());
@@ -95,13 +90,15 @@ impl EthPort {
             remarks.push("this driver makes system calls on the lanes".to_owned());
         }
         let interface = wanted.interface(Mac(info.mac), network);
-        Ok(EthPort {
+        let port = EthPort {
             id,
             steered: AtomicBool::new(driver == MEMIF || options.lanes == 1),
             name,
             driver,
             interface,
-            tx_checksums,
+            tx_checksums: info.tx_checksums == 1,
+            rx_checksums: info.rx_checksums == 1,
+            mtu,
             queue_frames: AtomicU16::new(queue_frames),
             rule_refusal: OnceLock::new(),
             remarks,
@@ -113,7 +110,20 @@ impl EthPort {
             gate: CachePadded::new(AtomicU32::new(CLOSED_BY_STOP)),
             link: AtomicCell::new(PortState::Down),
             reconnect_timer: ReconnectTimer::default(),
-        })
+        };
+        port.apply_configuration(options)?;
+        super::reset::watch(id, &port.name)?;
+        Ok(port)
+    }
+
+    pub(super) fn apply_configuration(&self, options: &DpdkOptions) -> Result<(), DpdkError> {
+        let [tx, rx] = [self.tx_checksums, self.rx_checksums].map(Into::into);
+        // SAFETY: the port exists and is stopped, and no lane uses it.
+        let ret = unsafe { sys::plimsoll_dpdk_port_configure(self.id, options.lanes, self.mtu, tx, rx) };
+        if ret != 0 {
+            return Err(DpdkError::failed(format_args!("port {} cannot be configured", self.name), ret));
+        }
+        Ok(())
     }
 
     /// Creates a pool on the card's NUMA node. If that node has no room, this port uses any node from then on.
@@ -161,7 +171,8 @@ impl EthPort {
     }
 
     /// Sets the MTU of a card, which some drivers do not take from its configuration. Never lowers the kernel's MTU.
-    pub(super) fn set_mtu(&mut self, mtu: u16) {
+    pub(super) fn set_mtu(&self) -> Result<(), DpdkError> {
+        let mtu = self.mtu;
         let is_needed = match &self.sharing {
             Some(shared) => shared.mtu().is_none_or(|kernel| kernel < mtu.into()),
             None => sharing::interface_of(self.id).is_none(),
@@ -169,9 +180,9 @@ impl EthPort {
         // SAFETY: the port is configured and stopped.
         let ret = if is_needed { unsafe { sys::rte_eth_dev_set_mtu(self.id, mtu) } } else { 0 };
         if ret != 0 && ret != -libc::ENOTSUP {
-            // The link finds the longest datagram that arrives.
-            self.remarks.push(DpdkError::failed(format_args!("cannot set the MTU to {mtu}"), ret).0);
+            return Err(DpdkError::failed(format_args!("cannot set the MTU to {mtu}"), ret));
         }
+        Ok(())
     }
 
     /// Starts the port, steers each lane's datagrams into its queue, and opens the gate.

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use super::super::{DpdkDevice, DpdkPortOptions, eal};
 use super::*;
-use crate::support::{temp_dir, wait_for};
+use crate::support::wait_for;
 
 /// Twice the time after which gates used to open, whatever the driver was doing.
 const DELAY: Duration = Duration::from_millis(200);
@@ -41,9 +41,11 @@ extern "C" fn delaying_sink(level: c_int, line: *const c_char, len_bytes: usize)
 }
 
 /// Options of the memif end with this role.
-fn end(socket: &str, role: &str) -> DpdkOptions {
+fn end(role: &str) -> DpdkOptions {
+    // All tests of a process share the arguments. The name is abstract, so no file stays.
+    let socket = format!("plimsoll-test-{}", std::process::id());
     let vdev = |role| format!("--vdev=net_memif_{role},role={role},id=0,socket={socket}");
-    let eal = ["--no-huge", "--no-pci", "-m", "128"].map(str::to_owned);
+    let eal = ["--no-huge", "--no-pci", "-m", "128", "--vdev=net_null0"].map(str::to_owned);
     let port = DpdkPortOptions {
         device: DpdkDevice::Name(format!("net_memif_{role}")),
         address: Ipv4Addr::new(10, 9, 0, if role == "server" { 1 } else { 2 }),
@@ -77,9 +79,7 @@ fn lane(options: &DpdkOptions, stop: &AtomicBool) {
 /// Fixed: the gate opened after a fixed time, and a driver without a core then unmapped what a burst was reading.
 #[test]
 fn gate_stays_closed_while_the_driver_disconnects() {
-    let place = temp_dir();
-    let socket = place.path().join("memif.sock");
-    let (server, client) = (end(socket.to_str().unwrap(), "server"), end(socket.to_str().unwrap(), "client"));
+    let [server, client] = ["server", "client"].map(end);
     eal::start(&server.eal, 0).unwrap();
     // SAFETY: the callback lives as long as the process.
     assert_eq!(unsafe { sys::plimsoll_dpdk_log_to(delaying_sink) }, 0);
@@ -107,6 +107,21 @@ fn gate_stays_closed_while_the_driver_disconnects() {
     assert_eq!(unsafe { sys::plimsoll_dpdk_log_to(eal::log_sink) }, 0);
     assert!(ATTEMPTS_DURING_DELAY.load(Ordering::SeqCst) > 0, "the lane attempted bursts");
     assert_eq!(BURSTS_DURING_DELAY.load(Ordering::SeqCst), 0, "a burst ran during the teardown");
+}
+
+#[test]
+fn port_serves_again_after_the_reset_that_its_driver_requests() {
+    let mut options = end("server");
+    options.ports[0].device = DpdkDevice::Name("net_null0".to_owned());
+    eal::start(&options.eal, 0).unwrap();
+    let mut seat = acquire_lane(&options, &[DpdkNetwork::default()], 0).unwrap();
+    for _ in 0..2 {
+        wait_for("the link", || seat.host.ports[0].link.load() == PortState::Up && seat.generation() % 2 == 1);
+        let before = seat.generation();
+        reset::request(seat.host.ports[0].id);
+        wait_for("the link has gone down and up", || seat.generation() == before + 2);
+        assert!(seat.receive(0, &mut Vec::with_capacity(64)) > 0);
+    }
 }
 
 #[test]
