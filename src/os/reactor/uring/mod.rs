@@ -426,7 +426,8 @@ impl Uring {
     }
 
     pub(crate) fn register_files(&mut self, files: u32) -> io::Result<()> {
-        self.table_ring().submitter().register_files_sparse(files)
+        // The flag for a sparse table needs Linux 5.19.
+        self.table_ring().submitter().register_files(&vec![-1; files as usize])
     }
 
     /// Sets the file at `place` of the file table. Operations queued earlier keep the previous file.
