@@ -16,6 +16,7 @@ use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, StatxFlags};
 use rustix::process::{Resource, getrlimit};
 
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
+use super::free_space::FreeSpace;
 use super::replaced::{HeldSegments, is_replaced};
 use super::segment_worker::{Pace, PauseFn};
 use super::{await_writers, geometry};
@@ -189,8 +190,11 @@ impl SegmentDirectory {
             // Best effort: otherwise the next opening of the directory removes the file.
             let _ = self.unlink(&unfinished);
         }
-        let operation = format!("create segment of {} bytes", self.segment_bytes);
-        let created = outcome.map_err(|error| creation_error(operation, path.display(), error))?;
+        let created = outcome.map_err(|error| {
+            let lacks_inodes = self.free_space().is_some_and(|free| free.inodes == 0);
+            let remark = if lacks_inodes { " on a filesystem without free inodes" } else { "" };
+            creation_error(format!("create segment of {} bytes{remark}", self.segment_bytes), path.display(), error)
+        })?;
         if let Some(file) = &created {
             await_writers::lock_shared(file, &path)?;
         }
@@ -298,8 +302,11 @@ impl SegmentDirectory {
 
     /// Returns whether the filesystem reports enough space for another segment.
     pub(super) fn may_have_room(&self) -> bool {
-        rustix::fs::fstatvfs(&*self.directory)
-            .map_or(true, |stat| stat.f_bavail.saturating_mul(stat.f_frsize) >= self.segment_bytes)
+        self.free_space().is_none_or(|free| free.bytes >= self.segment_bytes && free.inodes > 0)
+    }
+
+    fn free_space(&self) -> Option<FreeSpace> {
+        rustix::fs::fstatvfs(&*self.directory).ok().map(FreeSpace::from)
     }
 
     /// Makes the names in the directory durable.
@@ -344,10 +351,11 @@ impl SegmentDirectory {
             opened = open(self);
         }
         let file = opened.map_err(failed)?;
-        self.block_bytes = required_block(&file);
+        let required = required_block(&file);
         if segment.is_none() {
             std::fs::remove_file(&fresh).map_err(failed)?;
         }
+        self.block_bytes = required.map_err(|cause| disk_failure("use directory", self.path.display(), cause))?;
         Ok(())
     }
 
@@ -375,19 +383,25 @@ fn is_in_memory(file: &File) -> io::Result<bool> {
 }
 
 /// Returns the smallest direct write to a file. Assumes the largest block if the system does not tell it.
-pub(super) fn required_block(file: &File) -> usize {
+pub(super) fn required_block(file: &File) -> Result<usize, String> {
     match rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) {
         Ok(answer) if answer.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && answer.stx_dio_offset_align != 0 => {
             block_for(answer.stx_dio_offset_align, answer.stx_dio_mem_align)
         }
-        _ => BLOCK_BYTES_MAX,
+        _ => Ok(BLOCK_BYTES_MAX),
     }
 }
 
 /// Returns the unit of writes for a filesystem with these alignments.
-fn block_for(offset_align: u32, memory_align: u32) -> usize {
+fn block_for(offset_align: u32, memory_align: u32) -> Result<usize, String> {
     let wanted = offset_align.max(memory_align).max(BLOCK_BYTES_MIN as u32) as usize;
-    wanted.checked_next_power_of_two().unwrap_or(BLOCK_BYTES_MAX).min(BLOCK_BYTES_MAX)
+    if wanted > BLOCK_BYTES_MAX {
+        return Err(format!(
+            "its filesystem writes sectors of {wanted} bytes, but a log needs at most {BLOCK_BYTES_MAX}; use another \
+             disk, or format this one with shorter sectors"
+        ));
+    }
+    Ok(wanted.next_power_of_two())
 }
 
 /// Returns the path of a segment in `directory`.
@@ -427,11 +441,12 @@ mod tests {
 
     #[test]
     fn the_block_is_a_power_of_two_within_its_bounds() {
-        assert_eq!(block_for(512, 4), 512);
-        assert_eq!(block_for(1, 1), 512);
-        assert_eq!(block_for(512, 4096), 4096);
-        assert_eq!(block_for(3000, 1), 4096);
-        assert_eq!(block_for(1 << 20, u32::MAX), 4096);
+        assert_eq!(block_for(512, 4), Ok(512));
+        assert_eq!(block_for(1, 1), Ok(512));
+        assert_eq!(block_for(512, 4096), Ok(4096));
+        assert_eq!(block_for(3000, 1), Ok(4096));
+        assert!(block_for(8192, 4).unwrap_err().contains("sectors of 8192 bytes"));
+        assert!(block_for(512, u32::MAX).is_err());
     }
 
     #[test]

@@ -59,7 +59,7 @@ pub(super) struct TrialArea {
 /// Measures on an unnamed temporary file in `directory`. An error of the kind `InvalidInput` is about the block.
 pub(crate) fn measure_in(directory: &Path, options: &LaneWriteOptions) -> io::Result<LaneWrite> {
     let (file, is_direct) = create_unnamed(directory)?;
-    let required_bytes = required_block(&file);
+    let required_bytes = required_block(&file).map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, why))?;
     let file = SegmentFile::new(file);
     measure(TrialArea { file, len_bytes: PART_BYTES, required_bytes, device: None, is_direct }, options)
 }

@@ -18,6 +18,7 @@ mod common;
 pub mod device;
 mod direct_io;
 mod files;
+pub(crate) mod free_space;
 pub(crate) mod geometry;
 mod journal;
 pub(crate) mod lane_write;

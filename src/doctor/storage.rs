@@ -1,6 +1,5 @@
 //! Checks of the disks with a node's logs: their kind, their settings, and the duration of a durable write.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -14,8 +13,8 @@ use crate::disk::geometry::DeviceGeometry;
 use crate::disk::lane_write::{LaneWrite, LaneWriteOptions, TRIAL_WRITES, measure_in};
 use crate::disk::write_latency::WriteLatency;
 use crate::disk::{BACKEND_VARIABLE, DiskBackend};
+use crate::node::trial::{Shortage, shortages};
 use crate::os::shell::shell_word;
-use crate::types::LaneId;
 
 const LASTING: Duration = Duration::from_millis(800);
 
@@ -34,35 +33,15 @@ pub(super) fn examine(machine: &Machine, config: Option<&Config>, report: &mut R
         }
         Some(config) => {
             directory(machine, &config.data_dir, "data_dir", Some(&options), report);
-            free_space(config, report);
+            for Shortage { found, advice } in shortages(config) {
+                report.missing("free space", found, advice);
+            }
         }
         None => directory(machine, &std::env::temp_dir(), "disk (no configuration was given)", Some(&options), report),
     }
     // With a configuration, the findings above are about the disk that it uses.
     if config.is_none() {
         nvme(machine, report);
-    }
-}
-
-/// Checks that the logs can grow to their capacity. A lane's directory may be on a filesystem of its own.
-fn free_space(config: &Config, report: &mut Report) {
-    let Some(capacity_mib) = config.log.known_capacity_mib() else { return };
-    let mut filesystems: BTreeMap<u64, (PathBuf, u64)> = BTreeMap::new();
-    for lane in (0..config.lanes).map(LaneId) {
-        let Ok(path) = std::path::absolute(config.log_directory(lane)) else { continue };
-        let Some((existing, found)) = path.ancestors().find_map(|it| Some((it, it.metadata().ok()?))) else { continue };
-        let files = std::fs::read_dir(&path).into_iter().flatten().flatten();
-        let held_bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
-        let (_, needed_mib) = filesystems.entry(found.dev()).or_insert((existing.to_owned(), 0));
-        *needed_mib = needed_mib.saturating_add(capacity_mib.saturating_sub(held_bytes >> 20));
-    }
-    for (path, needed_mib) in filesystems.into_values() {
-        let Ok(space) = rustix::fs::statvfs(&path) else { continue };
-        let free_mib = space.f_bavail.saturating_mul(space.f_frsize) >> 20;
-        if free_mib < needed_mib {
-            let found = format!("{} has {free_mib} MiB free, but the logs grow by {needed_mib} MiB", path.display());
-            report.missing("free space", found, "free some space there, or lower log.capacity_mib");
-        }
     }
 }
 
@@ -157,7 +136,7 @@ pub(super) fn directory(
     }
 }
 
-/// Whether a measurement has failed because the storage does not allow `log.block_bytes`.
+/// Whether a measurement has failed because the storage allows no block of the log, or not `log.block_bytes`.
 fn is_block_error(error: &std::io::Error) -> bool {
     error.kind() == ErrorKind::InvalidInput && error.raw_os_error().is_none()
 }

@@ -118,7 +118,7 @@ problems! {
     ReclaimDiffers Warning "reclaim_differs" "has another log.reclaim than the cluster, or was not heard since the files began to differ. The rule that keeps more holds meanwhile. Give all members the same value, and restart the changed nodes in turn"
     MachineFull Warning "machine_full" "has a state machine that fills its share of the log, and takes only deletions. Delete keys, store its state with `plimsoll kv store`, or raise log.capacity_mib"
     LogFull Warning "log_full" "has a full log. Let it drop old entries, or raise log.capacity_mib"
-    NoSpace Warning "no_space" "has no disk space for the next segment of its log. Free space on its filesystem"
+    NoSpace Warning "no_space" "has no disk space or no inode for the next segment of its log. Free space on its filesystem; the node's log says which is missing"
     LogDamaged Warning "log_damaged" "has a damaged segment in its log. Check its disk. If nothing commits although all nodes run, and its log says that no other node has sent entries, back up each disk, and restore the backup whose last entry has the highest term, or with equal terms the highest index"
     NoJournal Warning "no_journal" "runs without a journal of its votes and charters, because the filesystem of its data directory was full. After damage to its log, it would wait for every other node. Free space there, and restart it"
     LogWorn Warning "log_worn" "has used most of the segment numbers of its log, and stops at the last one. Give it an empty data directory with `plimsoll members replace`, one node after the other"

@@ -72,6 +72,18 @@ pub struct ClusterOptions {
     pub tune: fn(&mut Config),
 }
 
+impl ClusterOptions {
+    /// Limits a node's logs to half of the free space, because a new node refuses logs that cannot fit.
+    fn fitting_capacity_mib(&self, directory: &Path) -> io::Result<u64> {
+        if !self.devices.is_empty() {
+            return Ok(self.capacity_mib);
+        }
+        let lane_mib = crate::node::store::room::free_mib(directory)? / 2 / u64::from(self.lanes.max(1));
+        let segments = lane_mib.checked_div(self.segment_mib).unwrap_or_default().max(2);
+        Ok(self.capacity_mib.min(segments * self.segment_mib))
+    }
+}
+
 impl Default for ClusterOptions {
     fn default() -> ClusterOptions {
         ClusterOptions {
@@ -135,6 +147,7 @@ impl Cluster {
         };
         let members: Vec<Member> = (0..options.nodes as usize).map(member).collect();
         let cluster = format!("local-{}-{}", std::process::id(), ports.at(0));
+        let capacity_mib = options.fitting_capacity_mib(directory)?;
         let mut nodes = Vec::new();
         for id in 1..=options.nodes {
             let data_dir = directory.join(format!("node-{id}"));
@@ -142,7 +155,7 @@ impl Cluster {
             config.lanes = options.lanes;
             config.shards = options.shards;
             config.log.segment_mib = options.segment_mib;
-            config.log.capacity_mib = Some(options.capacity_mib);
+            config.log.capacity_mib = Some(capacity_mib);
             config.log.preallocate = options.preallocate;
             config.log.device = DevicePaths(options.devices.get(id as usize - 1).cloned().into_iter().collect());
             config.memory.buffer_mib = 4 * options.chunks as u64;

@@ -78,6 +78,15 @@ pub(super) fn render(registry: &MetricRegistry, page: Endpoint) -> PageResponse 
     }
 }
 
+/// Returns the answer of a node that is starting, unless the page needs its lanes.
+pub(super) fn render_starting(page: Endpoint) -> Option<PageResponse> {
+    match page {
+        Endpoint::Live => Some(response(StatusCode::OK, PLAIN_TEXT, "ok\n")),
+        Endpoint::Ready | Endpoint::Leader => Some(refusal(StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n")),
+        Endpoint::Metrics | Endpoint::Page | Endpoint::Overview => None,
+    }
+}
+
 pub(super) fn refusal(status: StatusCode, text: &'static str) -> PageResponse {
     let mut response = response(status, PLAIN_TEXT, text);
     response.headers_mut().insert(CONTENT_LENGTH, text.len().into());

@@ -82,6 +82,8 @@ pub struct Server {
     /// The thread ends when the receiver is dropped.
     thread: Option<(watch::Receiver<()>, JoinHandle<()>)>,
     address: SocketAddr,
+    /// Passes the registry to the thread, once.
+    registry: Option<oneshot::Sender<MetricRegistry>>,
 }
 
 impl Server {
@@ -107,7 +109,21 @@ impl Server {
         lanes_on: Vec<usize>,
         https: Option<HttpsGuard>,
     ) -> io::Result<Server> {
+        let mut server = Server::start_early(listener, limits, lanes_on, https)?;
+        server.serve(registry);
+        Ok(server)
+    }
+
+    /// Starts the server of a node that is starting. It answers checks of the health at once. Other requests wait for
+    /// [`Server::serve`].
+    pub(crate) fn start_early(
+        listener: TcpListener,
+        limits: ServerLimits,
+        lanes_on: Vec<usize>,
+        https: Option<HttpsGuard>,
+    ) -> io::Result<Server> {
         listener.set_nonblocking(true)?;
+        let (registry, served) = oneshot::channel();
         let address = listener.local_addr()?;
         let (stop, running) = watch::channel(());
         let (report, started) = std::sync::mpsc::channel();
@@ -118,15 +134,22 @@ impl Server {
                 let _ = report.send(Ok(()));
                 let site = Rc::new(HttpSite::new(limits, https));
                 spawn_local(Rc::clone(&site).accept(listener));
-                spawn_local(site.respond(registry, stop.clone()));
+                spawn_local(site.respond(served, stop.clone()));
                 stop.closed().await;
                 Ok(())
             };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve)));
         })?;
-        let server = Server { thread: Some((running, thread)), address };
+        let server = Server { thread: Some((running, thread)), address, registry: Some(registry) };
         started.recv().map_err(io::Error::other)?.map(|()| server)
+    }
+
+    /// Ends the start of the node.
+    pub(crate) fn serve(&mut self, registry: MetricRegistry) {
+        if let Some(sender) = self.registry.take() {
+            drop(sender.send(registry));
+        }
     }
 
     /// The address that it listens on.
@@ -152,6 +175,7 @@ struct HttpSite {
     /// Requests that wait for the next update of the metrics.
     waiting: RefCell<Vec<(Endpoint, oneshot::Sender<PageResponse>)>>,
     has_waiting: Notify,
+    is_starting: Cell<bool>,
 }
 
 /// The phase of a connection, and the time at which that phase began.
@@ -173,6 +197,7 @@ impl HttpSite {
             connections: RefCell::default(),
             waiting: RefCell::default(),
             has_waiting: Notify::new(),
+            is_starting: Cell::new(true),
         }
     }
 
@@ -197,7 +222,9 @@ impl HttpSite {
     }
 
     /// Answers the waiting requests, once per [`REFRESH_INTERVAL`]. Each page is rendered once.
-    async fn respond(self: Rc<HttpSite>, mut registry: MetricRegistry, stop: watch::Sender<()>) {
+    async fn respond(self: Rc<HttpSite>, served: oneshot::Receiver<MetricRegistry>, stop: watch::Sender<()>) {
+        let Ok(mut registry) = served.await else { return };
+        self.is_starting.set(false);
         loop {
             self.has_waiting.notified().await;
             registry.refresh(&mut |pause| {
@@ -285,6 +312,9 @@ impl HttpSite {
         progress: &HttpProgress,
     ) -> Result<PageResponse, oneshot::error::RecvError> {
         let response = match pages::route(&request, is_allowed) {
+            Ok(page) if let Some(response) = pages::render_starting(page).filter(|_| self.is_starting.get()) => {
+                response
+            }
             Ok(page) => {
                 let (reply, response) = oneshot::channel();
                 progress.set((HttpPhase::Waiting, Instant::now()));
@@ -359,6 +389,19 @@ mod tests {
         let mut response = Vec::new();
         socket.read_to_end(&mut response).unwrap();
         response
+    }
+
+    #[test]
+    fn starting_node_is_live_but_not_ready_and_its_metrics_wait() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut server = Server::start_early(listener, PATIENT, vec![0], None).unwrap();
+        let mut metrics = connect(&server);
+        metrics.write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+        assert!(ask(&server, b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n").starts_with(b"HTTP/1.1 200"));
+        assert!(ask(&server, HEALTH).ends_with(b"the node is starting\n"));
+        server.serve(MetricRegistry::new(Vec::new(), || (), |_| (), String::new));
+        assert!(rest(metrics).starts_with("HTTP/1.1 200"));
+        assert!(ask(&server, HEALTH).starts_with(b"HTTP/1.1 200"));
     }
 
     #[test]

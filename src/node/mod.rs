@@ -160,6 +160,7 @@ impl Node {
         let bind_socket = |path: &PathBuf| retry_while_in_use(|| AttachListener::bind(path, &uids));
         let engine_listener = config.engine.socket.as_ref().map(bind_socket).transpose().map_err(socket_failed)?;
         let admin = listen_for_admin(&config, None)?;
+        let admin = admin.map(|listener| start_admin(&config, listener, security.as_ref())).transpose()?;
         let kafka_listener = kafka::listen(&config, None)?;
         let claims = ClaimedDevices::claim(&config, may_format)?;
         let data_dir = DataDir::open(&config, if_empty)?;
@@ -206,7 +207,7 @@ impl Node {
         let (supervisor, metrics_server) = (Some(supervisor), None);
         let mut node =
             Node { config, stopper, supervisor, store, watermarks, attach_point, metrics_server, security, roster };
-        let serve = |listener| node.serve_metrics(&node.config, listener, lane_metrics, gateway_metrics);
+        let serve = |server| node.serve_metrics(&node.config, server, lane_metrics, gateway_metrics);
         node.metrics_server = admin.map(serve).transpose()?;
         Ok(node)
     }
@@ -214,7 +215,7 @@ impl Node {
     fn serve_metrics(
         &self,
         config: &Arc<Config>,
-        listener: TcpListener,
+        mut server: metrics::Server,
         lanes: Vec<Arc<LaneMetrics>>,
         gateway: Option<Arc<GatewayMetrics>>,
     ) -> Result<metrics::Server, StartError> {
@@ -226,18 +227,12 @@ impl Node {
             collect::node(&node_config.cluster, node_config.node_id(), validity, watermarks.as_deref(), sink);
             gateway.iter().for_each(|gateway| gateway.collect(sink));
         };
-        let failed = |error| {
-            let address = config.admin.listen.expect("the listener was bound to this address");
-            StartError::Listen { address: address.into(), purpose: "admin", error }
-        };
-        let overview = OverviewFeed::start(Arc::clone(&self.roster)).map_err(failed)?;
+        let overview = OverviewFeed::start(Arc::clone(&self.roster)).map_err(|error| admin_failed(config, error))?;
         let security = self.security.clone();
         let registry = MetricRegistry::new(lanes, wake, node_metrics, move || overview.newest())
             .with_expiries(move || security.iter().flat_map(SharedSecurity::times_left_of_clients).collect());
-        let cores = config.cpu.cores.clone();
-        let https = self.security.as_ref().and_then(|security| security.https(config.admin.access));
-        metrics::Server::start_guarded(listener, registry, metrics::ServerLimits::default(), cores, https)
-            .map_err(failed)
+        server.serve(registry);
+        Ok(server)
     }
 
     /// Returns the attach point for engine threads of this process. See [`crate::client::ring::Attachment::embedded`].
@@ -292,6 +287,22 @@ impl Node {
         let supervisor = self.supervisor.take().expect("only this function and `drop` take it");
         supervisor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
+}
+
+/// Starts the HTTP server before the logs open, which can take longer than a liveness probe waits.
+fn start_admin(
+    config: &Config,
+    listener: TcpListener,
+    security: Option<&SharedSecurity>,
+) -> Result<metrics::Server, StartError> {
+    let https = security.and_then(|security| security.https(config.admin.access));
+    metrics::Server::start_early(listener, metrics::ServerLimits::default(), config.cpu.cores.clone(), https)
+        .map_err(|error| admin_failed(config, error))
+}
+
+fn admin_failed(config: &Config, error: std::io::Error) -> StartError {
+    let address = config.admin.listen.expect("the listener was bound to this address");
+    StartError::Listen { address: address.into(), purpose: "admin", error }
 }
 
 impl Drop for Node {

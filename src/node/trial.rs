@@ -16,6 +16,7 @@ use super::store::devices::ClaimedDevices;
 pub(crate) use super::store::founding::{awaits_upgrade, read_level};
 pub(crate) use super::store::holds::EXPIRED_HOLD;
 use super::store::identity::DataDir;
+pub(crate) use super::store::room::{Shortage, shortages};
 use super::tls::credentials::SharedSecurity;
 use crate::config::Config;
 use crate::types::LaneId;

@@ -143,8 +143,12 @@ impl TmpfsMount {
     }
 
     fn grow_to(&self, mib: u32) {
+        self.remount(&format!("size={mib}m"));
+    }
+
+    fn remount(&self, option: &str) {
         let remount =
-            Command::new("mount").args(["-o", &format!("remount,size={mib}m")]).arg(self.0.path()).status().unwrap();
+            Command::new("mount").args(["-o", &format!("remount,{option}")]).arg(self.0.path()).status().unwrap();
         assert!(remount.success());
     }
 }
@@ -156,17 +160,51 @@ impl Drop for TmpfsMount {
     }
 }
 
-/// Starts a cluster whose first nodes have their data on these filesystems. The log's capacity exceeds each filesystem,
-/// as by a misconfiguration or because other files fill it. Returns the path of node 1's configuration, too.
+/// Starts a cluster whose first nodes have their data on these filesystems. Each filesystem then shrinks to 40 MiB, as
+/// if other files had filled it. Returns the path of node 1's configuration, too.
 fn on_small_filesystems(nodes: u32, mounted: &[TmpfsMount]) -> (Cluster, String) {
     let mut cluster = configured("full", &ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(nodes) });
     for (id, mounted) in cluster.ids().into_iter().zip(mounted) {
         cluster.reconfigure(id, |config| config.data_dir = mounted.0.path().join("node")).unwrap();
     }
+    mounted.iter().for_each(|mounted| mounted.grow_to(1024));
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
+    mounted.iter().for_each(|mounted| mounted.remount("size=40m"));
     let config = cluster.config_path(NODE_1).display().to_string();
     (cluster, config)
+}
+
+#[test]
+fn new_directory_is_refused_if_its_log_cannot_fit() {
+    let Some(mounted) = TmpfsMount::mount(40) else { return };
+    let mut cluster = configured("no-room", &ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(1) });
+    let data_dir = mounted.0.path().join("node");
+    cluster.reconfigure(NODE_1, |config| config.data_dir.clone_from(&data_dir)).unwrap();
+    let config = cluster.config_path(NODE_1).display().to_string();
+    for (option, shortage) in [
+        ("size=40m", "40 MiB free, but the logs grow by 512 MiB"),
+        ("size=1g,nr_inodes=31", "the logs grow by 64 files"),
+    ] {
+        mounted.remount(option);
+        for command in ["create", "node", "doctor"] {
+            let output = plimsoll(&[command, "--config", &config]).output().unwrap();
+            let (printed, errors) = output_texts(&output);
+            assert!(format!("{printed}{errors}").contains(shortage), "{command}: {printed}{errors}");
+            assert!((command == "doctor" || !output.status.success()) && !data_dir.exists(), "{command}");
+        }
+    }
+}
+
+#[test]
+fn node_names_a_lack_of_inodes() {
+    let Some(mounted) = TmpfsMount::mount(1024) else { return };
+    let (cluster, config) = on_small_filesystems(1, slice::from_ref(&mounted));
+    mounted.remount("size=1g,nr_inodes=100");
+    let fillers = (0..100).take_while(|number| fs::write(mounted.0.path().join(number.to_string()), "").is_ok());
+    assert!(fillers.count() < 100);
+    assert_eq!(append_file(&config, &long_input(&cluster)).status.code(), Some(1));
+    wait_for("the node has named the cause", || cluster.log(NODE_1).contains("without free inodes"));
 }
 
 /// Writes a file of 64 MiB, and returns its path.
@@ -293,7 +331,7 @@ impl FreezableMount {
     fn mount() -> Option<FreezableMount> {
         let parent = temp_dir();
         let (image, at) = (parent.path().join("image"), parent.path().join("hanging"));
-        fs::File::create(&image).unwrap().set_len(256 << 20).unwrap();
+        fs::File::create(&image).unwrap().set_len(768 << 20).unwrap();
         fs::create_dir(&at).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-o", "loop"]).arg(&image).arg(&at);

@@ -195,6 +195,9 @@ impl DataDir {
     pub(crate) fn open(config: &Config, if_empty: EmptyDirectory) -> Result<DataDir, StartError> {
         let path = config.data_dir.clone();
         DataDir::check(config)?;
+        if if_empty == EmptyDirectory::Joins && read_identity(&path)?.is_none() {
+            super::room::check_new(config)?;
+        }
         empty::create(config)?;
         let lock = lock(&path)?;
         let is_upgraded = super::founding::awaits_upgrade(&path);

@@ -16,6 +16,7 @@ pub(super) mod migration;
 pub(crate) mod notes;
 pub(super) mod original;
 pub(super) mod purposes;
+pub(crate) mod room;
 pub(super) mod scrubber;
 pub mod verify;
 mod watcher;
