@@ -10,6 +10,7 @@ mod level;
 mod members;
 pub(crate) mod pace;
 mod printable;
+pub(crate) mod progress;
 #[cfg_attr(not(internals), doc(hidden))]
 pub mod random;
 mod rows;

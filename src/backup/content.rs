@@ -119,8 +119,10 @@ impl BackupContent {
         let directory = self.directory.clone();
         let backup = self.backup.clone();
         let shared = self.shared.clone();
-        self.digest =
-            verify::check_content(&directory, &backup, &shared, &mut |offset, piece| self.add_piece(0, offset, piece))?;
+        let mut digest = verify::ContentDigest::new(&backup);
+        let mut add_piece = |offset, piece: &[u8]| self.add_piece(0, offset, piece);
+        verify::check_content(&directory, &backup, &shared, Some(&mut digest), &mut add_piece)?;
+        self.digest = digest.finish(backup.checkpoint.then(|| directory.join(super::CHECKPOINT)).as_deref())?;
         Ok(self)
     }
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::checkpoint::{self, Checkpoint, CheckpointFile, Manifest};
+use crate::client::overview::gate::BulkGate;
 use crate::os::background::write_behind;
 use crate::os::flock::LockedFile;
 
@@ -53,11 +54,19 @@ impl Read for CopyingReader {
 }
 
 /// Copies a file of a checkpoint durably to a new file. Fails if the file does not match its checksum.
-pub(super) fn copy_checked(checkpoint: &Checkpoint, file: &CheckpointFile, to: &Path) -> Result<(), String> {
+pub(super) fn copy_checked(
+    checkpoint: &Checkpoint,
+    file: &CheckpointFile,
+    to: &Path,
+    gate: Option<&BulkGate>,
+) -> Result<(), String> {
     let from = checkpoint.path().join(&file.name);
     let copy = || {
         let mut reader = CopyingReader { from: File::open(&from)?, to: open_private(to)? };
-        let is_sound = file.matches(&mut reader, &mut |_| true)?;
+        let is_sound = file.matches(&mut reader, &mut |len_bytes| {
+            gate.inspect(|gate| gate.pass(len_bytes));
+            true
+        })?;
         reader.to.sync_all().map(|()| is_sound)
     };
     match copy() {

@@ -15,6 +15,7 @@ use super::{
     MANIFEST, ShardContent, StoppedNode, checksum_line, decode_base, shard_path, verify,
 };
 use crate::checkpoint::{self, Checkpoint};
+use crate::client::overview::gate::BulkGate;
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, WriterState};
 use crate::os::background::write_behind;
@@ -49,6 +50,8 @@ pub(crate) struct BackupOutput {
     pub(crate) charters: Vec<Charter>,
     /// Set this for a full backup of a series.
     pub(super) founding: Option<FoundingId>,
+    /// Set this if the cluster runs. It paces the copy of the checkpoint.
+    pub(super) gate: Option<BulkGate>,
 }
 
 struct ShardFile {
@@ -84,6 +87,7 @@ impl BackupOutput {
             has_bundles: false,
             charters: Vec::new(),
             founding: None,
+            gate: None,
         }
     }
 
@@ -157,7 +161,7 @@ impl BackupOutput {
         }
         let shared =
             self.sharing.as_ref().map_or_else(|| SharedFiles::beside(&self.directory), |it| it.series().shared);
-        verify::check_content(&self.directory, &backup, &shared, &mut |_, _| Ok(()))
+        verify::check_content(&self.directory, &backup, &shared, None, &mut |_, _| Ok(()))
             .map_err(|what| format!("the backup would not restore: {what}"))?;
         let unfinished = self.directory.join(UNFINISHED_MANIFEST);
         let now = humantime::format_rfc3339_seconds(SystemTime::now().max(SystemTime::UNIX_EPOCH));
@@ -181,9 +185,10 @@ impl BackupOutput {
     fn copy_checkpoint(&self, checkpoint: &Checkpoint) -> Result<(), String> {
         let to = self.directory.join(CHECKPOINT);
         DirBuilder::new().mode(DIRECTORY_MODE).create(&to).map_err(|error| file_error(&to, &error))?;
-        self.sharing.iter().try_for_each(|series| series.share(checkpoint))?;
+        let gate = self.gate.as_ref();
+        self.sharing.iter().try_for_each(|series| series.share(checkpoint, gate))?;
         for file in checkpoint.manifest().files.iter().filter(|it| self.sharing.is_none() || !SharedFiles::takes(it)) {
-            copy_checked(checkpoint, file, &to.join(&file.name))?;
+            copy_checked(checkpoint, file, &to.join(&file.name), gate)?;
         }
         write_text(&to.join(checkpoint::MANIFEST), &checkpoint.manifest().encode())?;
         sync(&to)

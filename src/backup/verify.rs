@@ -46,33 +46,32 @@ impl ContentDigest {
 /// Gets each piece of entries, and its offset in its file.
 type PieceVisitor<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Result<(), String>;
 
-/// Checks the files that a manifest describes. Returns the digest of their content.
+/// Checks the files that a manifest describes, and adds their entries to `digest`.
 pub(super) fn check_content(
     directory: &Path,
     backup: &Backup,
     shared: &SharedFiles,
+    mut digest: Option<&mut ContentDigest>,
     visit: PieceVisitor<'_>,
-) -> Result<u64, String> {
+) -> Result<(), String> {
     let shards = backup.shard.len() as u32;
     let has_more =
         shard_path(directory, ShardId(shards)).exists() || !backup.checkpoint && directory.join(CHECKPOINT).exists();
     if shards == 0 || has_more {
         return Err(format!("{} is damaged: it does not list all files", directory.join(MANIFEST).display()));
     }
-    let mut digest = ContentDigest::new(backup);
     for shard in (0..shards).map(ShardId) {
-        check_shard(directory, backup, shard, &mut digest, visit)?;
+        check_shard(directory, backup, shard, digest.as_deref_mut(), visit)?;
     }
     let checkpoint = backup.checkpoint.then(|| directory.join(CHECKPOINT));
-    checkpoint.iter().try_for_each(|path| check_checkpoint(path, backup, shared))?;
-    digest.finish(checkpoint.as_deref())
+    checkpoint.iter().try_for_each(|path| check_checkpoint(path, backup, shared))
 }
 
 fn check_shard(
     directory: &Path,
     backup: &Backup,
     shard: ShardId,
-    digest: &mut ContentDigest,
+    mut digest: Option<&mut ContentDigest>,
     visit: PieceVisitor<'_>,
 ) -> Result<(), String> {
     let (mut reader, before, state) = BackupReader::open(directory, backup, shard)?;
@@ -86,7 +85,9 @@ fn check_shard(
             ));
         }
     }
-    digest.add_base(shard, before, last, &state);
+    if let Some(digest) = &mut digest {
+        digest.add_base(shard, before, last, &state);
+    }
     check_choice(backup, base_shows_bundles(&state))?;
     let mut records = Vec::new();
     loop {
@@ -94,7 +95,9 @@ fn check_shard(
         if records.is_empty() {
             return Ok(());
         }
-        digest.add(&records);
+        if let Some(digest) = &mut digest {
+            digest.add(&records);
+        }
         visit(reader.read_bytes - records.len() as u64, &records)?;
         if shard == REGISTRY_SHARD {
             let mut entries = record::records(&records).flatten();

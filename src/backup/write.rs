@@ -8,6 +8,7 @@ use super::series::LockedSeries;
 use super::verify::read_origin;
 use super::{Backup, BackupOutput, charters, copied_base, decode_base, last_dropped, visit_entries};
 use crate::checkpoint::{Checkpoint, CheckpointStore};
+use crate::client::overview::gate::BulkGate;
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::kafka::CatalogAlignment;
 use crate::log::record::{self, RecordHeader, RecordRef, WriterState, encode_base};
@@ -20,9 +21,6 @@ const ATTEMPTS: u32 = 10;
 
 /// The pause between two looks for new entries, while the engine saves a checkpoint for the backup.
 const SAVE_PAUSE: Duration = Duration::from_millis(20);
-
-/// Maximum number of bytes that are read in a second, so that the node still serves its clients.
-const BYTES_PER_SECOND: f64 = (100 << 20) as f64;
 
 const READ_BYTES: u32 = 1 << 20;
 
@@ -116,6 +114,8 @@ pub(super) fn write_once(
     mut output: BackupOutput,
 ) -> Result<Backup, Failure> {
     let client = &mut Client::connect(source.cluster.clone()).map_err(|error| error.to_string())?;
+    let options = source.cluster.clone();
+    let gate = BulkGate::new(move || options.clone());
     // The checkpoint comes before the last entries: it must cover no entry that the backup lacks.
     let mut checkpoint = if attempts.requests_save { None } else { open_checkpoint(source)? };
     output.charters = read_charters(client, source)?;
@@ -137,7 +137,7 @@ pub(super) fn write_once(
     output.has_bundles = client.has_bundles(source.node);
     // The consumers of a topic of streams may be behind the checkpoint.
     let may_serve_streams = first_of_kafka < client.shards() && !output.has_bundles;
-    let mut copy = Copy { client, source, attempts, begun: Instant::now(), bytes: 0, copied: Vec::new() };
+    let mut copy = Copy { client, source, attempts, gate: &gate, copied: Vec::new() };
     for shard in shards {
         let has_checkpoint = source.checkpoints.is_some() && !attempts.requests_save && shard < source.first_reserved;
         let begins_at = (is_continued && !may_serve_streams).then_some(&origin);
@@ -154,6 +154,7 @@ pub(super) fn write_once(
     output.charters = read_charters(client, source)?;
     // The checkpoint's files may take many laps of the log, so they follow the entries.
     let backup = Backup::without_shards(source.cluster.cluster, source.streams, checkpoint.is_some());
+    output.gate = Some(gate);
     Ok(output.finish(backup, checkpoint.as_ref(), None)?)
 }
 
@@ -179,8 +180,7 @@ struct Copy<'a> {
     client: &'a mut Client,
     source: &'a BackupSource,
     attempts: &'a Attempts,
-    begun: Instant,
-    bytes: u64,
+    gate: &'a BulkGate,
     copied: Vec<CopiedShard>,
 }
 
@@ -323,8 +323,13 @@ impl Copy<'_> {
             };
             let len_bytes = visit_entries(&records, shard, last, end.0, note_landmark)
                 .map_err(|what| format!("node {} sends damaged entries: {what}", self.source.node))?;
+            if last.index < end {
+                self.client.read_ahead(self.source.node, shard, last.index.next(), READ_BYTES);
+            }
             output.append(shard, &records[..len_bytes], last.index)?;
-            self.pace(len_bytes);
+            if self.attempts.outrun == 0 {
+                self.gate.pass(len_bytes);
+            }
         }
         Ok(())
     }
@@ -384,14 +389,5 @@ impl Copy<'_> {
                 self.source.node
             ))),
         }
-    }
-
-    fn pace(&mut self, len_bytes: usize) {
-        if self.attempts.outrun > 0 || self.attempts.requests_save {
-            return;
-        }
-        self.bytes += len_bytes as u64;
-        let due = Duration::from_secs_f64(self.bytes as f64 / BYTES_PER_SECOND);
-        std::thread::park_timeout(due.saturating_sub(self.begun.elapsed()));
     }
 }

@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::checksum::Pace;
 use super::shared::FileVersion;
 use super::{AtPath as _, Checkpoint, CheckpointFile, CheckpointStore, FileChecksum, MANIFEST, damage_of, is_deleted};
 
@@ -19,9 +20,6 @@ const PLACE_BYTES: u64 = 64 << 20;
 
 /// A damaged checkpoint, and the description of its damage.
 pub(crate) type DamageReport = (PathBuf, io::Error);
-
-/// Gets the length of each read, and the length of the checkpoint. Returns false to interrupt the search.
-type SearchPace<'a> = &'a mut dyn FnMut(usize, u64) -> bool;
 
 /// One pass through the files.
 pub(crate) struct DecaySearch<'a> {
@@ -47,7 +45,7 @@ impl<'a> DecaySearch<'a> {
     }
 
     /// Searches until it finds damage, or has read all files. Fails as interrupted if `pace` returns false.
-    pub(crate) fn run(mut self, pace: SearchPace<'_>) -> io::Result<Option<DamageReport>> {
+    pub(crate) fn run(mut self, pace: Pace<'_>) -> io::Result<Option<DamageReport>> {
         let mut searched = None;
         let found = loop {
             let Some(path) = self.store.newest_path().filter(|path| searched.as_ref() != Some(path)) else {
@@ -63,21 +61,20 @@ impl<'a> DecaySearch<'a> {
 
     /// Reads the remaining files of a checkpoint for as long as it is the newest. Holds no lock meanwhile, so that the
     /// node can delete the checkpoint.
-    fn search(&mut self, path: &Path, pace: SearchPace<'_>) -> io::Result<Option<DamageReport>> {
+    fn search(&mut self, path: &Path, pace: Pace<'_>) -> io::Result<Option<DamageReport>> {
         let mut files = match Checkpoint::open_checked(path) {
             Ok(checkpoint) => checkpoint.manifest.files,
             Err(_) if is_deleted(path) => return Ok(None),
             Err(error) if error.kind() == ErrorKind::InvalidData => return Ok(Some((path.to_owned(), error))),
             Err(error) => return Err(error),
         };
-        let total_bytes = files.iter().map(|file| file.len_bytes).sum();
         files.retain(|file| self.passed.as_ref().is_none_or(|(sum, name)| (file.checksum, &file.name) > (*sum, name)));
         files.sort_unstable_by(|one, other| (one.checksum, &one.name).cmp(&(other.checksum, &other.name)));
         for file in files {
             if self.store.newest_path().as_deref() != Some(path) {
                 break;
             }
-            if let Some(found) = self.read(path, &file, &mut |len_bytes| pace(len_bytes, total_bytes))? {
+            if let Some(found) = self.read(path, &file, pace)? {
                 return Ok(Some(found));
             }
             self.pass(file);
@@ -86,12 +83,7 @@ impl<'a> DecaySearch<'a> {
     }
 
     /// Reads one file, unless the newest checkpoint no longer has it.
-    fn read(
-        &self,
-        checkpoint: &Path,
-        file: &CheckpointFile,
-        pace: &mut dyn FnMut(usize) -> bool,
-    ) -> io::Result<Option<DamageReport>> {
+    fn read(&self, checkpoint: &Path, file: &CheckpointFile, pace: Pace<'_>) -> io::Result<Option<DamageReport>> {
         let [version, manifest] = [&file.name, MANIFEST].map(|name| FileVersion::at(&checkpoint.join(name)));
         let holder = || {
             let has_file = |newest: &Path| version.is_some() && FileVersion::at(&newest.join(&file.name)) == version;

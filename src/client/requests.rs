@@ -110,6 +110,21 @@ impl Client {
         answer.into_records(node).map(Some)
     }
 
+    /// Sends the request of a later [`Client::read`] that waits, so that the node reads while the caller works.
+    #[cfg(feature = "node")]
+    pub(crate) fn read_ahead(&mut self, node: NodeId, shard: ShardId, from: Index, bytes_max: u32) {
+        let ask = |request| Request::Read { request, shard, from, bytes_max, wait: true };
+        let now = Instant::now();
+        // The later call reports an error.
+        if let Some(id) = self
+            .take_parked_read(node, shard, from, bytes_max)
+            .or_else(|| self.send_request(node, shard, now, ask).ok())
+        {
+            self.parked_reads.insert((node, shard), ParkedRead { from, bytes_max, id });
+            self.write_all(now);
+        }
+    }
+
     /// Returns the parked read if it has the same arguments. Otherwise gives it up.
     fn take_parked_read(&mut self, node: NodeId, shard: ShardId, from: Index, bytes_max: u32) -> Option<u64> {
         let waiting = self.parked_reads.remove(&(node, shard))?;

@@ -34,7 +34,7 @@ pub struct LogConfig {
     pub reclaim: Reclaim,
     /// Pause between two searches of the log for damage, in seconds. Default: a day.
     pub scrub_interval_s: Option<u64>,
-    /// Rate at which each lane's log is searched for damage, in MiB per second. Default: 4.
+    /// Highest rate at which each lane's log is searched for damage, in MiB per second. Default: no limit.
     pub scrub_mib_per_s: Option<u64>,
 }
 

@@ -29,6 +29,7 @@ use super::store::notes::BackupNote;
 use super::store::scrubber::Scrubber;
 use super::store::{backups, closing, doubts};
 use super::tls::credentials::SharedSecurity;
+use crate::client::overview::gate::BulkGate;
 use crate::config::{Config, Member, Spin};
 use crate::disk;
 use crate::identity::{FoundingStage, Identity, PeerRegistry};
@@ -64,6 +65,7 @@ const SPIN_SHARED_CORE: Duration = Duration::from_micros(50);
 pub(super) struct LaneBuilder {
     pub(super) config: Arc<Config>,
     pub(super) roster: Arc<Roster>,
+    pub(super) gate: Arc<BulkGate>,
     pub(super) lane: LaneId,
     pub(super) log_location: disk::DiskLocation,
     pub(super) segments_max: u64,
@@ -267,7 +269,8 @@ impl LaneBuilder {
         self.configure(&mut lane);
         let metrics_writer = self.metrics_writer(&lane);
         let _ = self.event_sender.send(LaneEvent::Ready(self.lane, attach_queue));
-        let scrubber = Scrubber::start(reader, log_options, &self.config, &lane, Arc::clone(&self.peers.lost_logs));
+        let lost_logs = Arc::clone(&self.peers.lost_logs);
+        let scrubber = Scrubber::start(reader, log_options, &self.config, &lane, lost_logs, Arc::clone(&self.gate));
         Ok(self.serve(&mut lane, &registry, scrubber, metrics_writer, doubts_write))
     }
 

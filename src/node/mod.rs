@@ -188,8 +188,10 @@ impl Node {
         supervisor.await_ready()?;
         if let Some(table) = &watermarks {
             let identity = supervisor.data_dir.identity(&config, LaneId(0));
+            let table = Arc::clone(table);
+            let gate = &supervisor.gate;
             let threads =
-                CheckpointThreads::start(&roster, identity, founding, Arc::clone(table), connections, security.clone());
+                CheckpointThreads::start(&roster, gate, identity, founding, table, connections, security.clone());
             let failed = |error| StartError::data_dir(&config.checkpoints(), "cannot keep checkpoints there", error);
             supervisor.checkpoints = Some(threads.map_err(failed)?);
         }

@@ -22,6 +22,7 @@ use super::store::holds::HOLD_PERIOD;
 use super::store::identity::DataDir;
 use super::tls::credentials::SharedSecurity;
 use super::tls::handshakes::Handshakes;
+use crate::client::overview::gate::BulkGate;
 use crate::config::Config;
 use crate::kafka::Gateway;
 use crate::logging::{Level, flush_log, log};
@@ -60,6 +61,8 @@ pub(super) struct Supervisor {
     pub(super) _handshakes: Option<Handshakes>,
     security: Option<SharedSecurity>,
     roster: Arc<Roster>,
+    /// Paces the node's searches for damage, and its fetches of checkpoints.
+    pub(super) gate: Arc<BulkGate>,
     /// The known continuous backups, while their file lacks a change.
     unsaved_backups: Option<Vec<u8>>,
     pub(super) data_dir: DataDir,
@@ -75,7 +78,9 @@ impl Supervisor {
         security: Option<SharedSecurity>,
         roster: Arc<Roster>,
     ) -> Supervisor {
+        let members = Arc::clone(&roster);
         Supervisor {
+            gate: Arc::new(BulkGate::new(move || members.config().client_options())),
             stopper: Stopper::default(),
             lanes: Vec::new(),
             events,
@@ -110,6 +115,7 @@ impl Supervisor {
             let builder = LaneBuilder {
                 config: Arc::clone(config),
                 roster: Arc::clone(&self.roster),
+                gate: Arc::clone(&self.gate),
                 lane,
                 log_location,
                 segments_max,

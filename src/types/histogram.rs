@@ -53,6 +53,12 @@ impl Histogram {
         })
     }
 
+    /// Returns the number of latencies in the buckets that lie wholly above `bound`.
+    pub(crate) fn count_above(&self, bound: Duration) -> u64 {
+        let above = (1..BUCKETS).filter(|bucket| end_of(bucket - 1) >= bound);
+        above.fold(0, |sum, bucket| sum.wrapping_add(self.counts[bucket]))
+    }
+
     /// Returns the latency that this part of all latencies does not exceed: 0.99 gives the 99th percentile. `None` if
     /// there is none.
     pub fn quantile(&self, part: f64) -> Option<Duration> {

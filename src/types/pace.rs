@@ -1,49 +1,55 @@
 //! The rule for the rate of bulk work beside commits.
 //!
 //! Bulk work starts without a limit. A [`CommitBudget`] says when commits have become too slow. A [`BulkPace`] then
-//! halves the rate that the work has really had, and doubles it again in each [`DOUBLING_TIME`].
+//! halves the rate that the work has really had, and lets it rise again with time.
 //!
 //! The budget is that one commit in [`SLOW_SHARE`] may be *slow*: more than twice as long as nine of ten commits took
 //! without bulk work. So the jitter of an idle machine slows no transfer.
 
 use core::time::Duration;
 
-use super::Time;
+use super::{Histogram, Time};
 
 /// One in this many commits may be slow.
-const SLOW_SHARE: u32 = 16;
+const SLOW_SHARE: u64 = 16;
 
 /// The number of slow commits beyond that share which exceeds the budget.
-const EXCESS_MAX: u32 = 3;
+const EXCESS_MAX: u64 = 3;
 
 /// The share by which a longer commit raises the usual time, as a divisor. A shorter commit lowers it a ninth as much.
 const USUAL_STEP: u64 = 8;
 
-/// The bounds of the rate, in bytes a second. No device reaches the upper bound.
-const RATE_MIN: u64 = 16 << 20;
+/// The lowest rate in bytes a second. Work that has never been fast goes down to a quarter of its highest rate.
+pub(crate) const RATE_MIN: u64 = 16 << 20;
+const NARROW_RATE_MIN: u64 = 1 << 20;
+
+/// No device reaches this rate.
 const RATE_MAX: u64 = 1 << 36;
 
+/// The rate doubles after this time and these bytes. Slow work needs longer to show what it does to the commits.
 const DOUBLING_TIME: Duration = Duration::from_millis(250);
+const DOUBLING_BYTES: u64 = 32 << 20;
 
 /// The time over which the real rate is measured, and which a lower rate gets to take effect.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
 
+/// Work that has rested for this long begins anew.
+const REST_TIME: Duration = Duration::from_secs(10);
+
 /// The lateness of the work that it may make up for.
 const SLACK: Duration = Duration::from_millis(1);
 
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
-
-/// Judges the times of commits.
+/// Judges the times of commits. `has_bulk` says in each call whether bulk work may have slowed them.
 #[derive(Debug, Default)]
 pub(crate) struct CommitBudget {
     /// The estimated 90th percentile without bulk work. Zero before the first commit.
     usual_ns: u64,
     /// The slow commits beyond their share, times [`SLOW_SHARE`].
-    excess: u32,
+    excess: u64,
 }
 
 impl CommitBudget {
-    /// Notes a commit, and returns whether bulk work must yield. `has_bulk`: such work may have slowed the commit.
+    /// Notes a commit, and returns whether bulk work must yield.
     pub(crate) fn record(&mut self, took: Duration, has_bulk: bool) -> bool {
         let took_ns = took.as_nanos() as u64;
         let step_ns = self.usual_ns / USUAL_STEP;
@@ -55,8 +61,20 @@ impl CommitBudget {
             // The load has become lighter.
             self.usual_ns -= step_ns / 9;
         }
-        let is_slow = has_bulk && took_ns > 2 * self.usual_ns;
-        self.excess = (self.excess + if is_slow { SLOW_SHARE } else { 0 }).saturating_sub(1);
+        self.spend(1, u64::from(has_bulk && took_ns > 2 * self.usual_ns))
+    }
+
+    /// Notes many commits, and returns whether bulk work must yield.
+    pub(crate) fn record_all(&mut self, commits: &Histogram, has_bulk: bool) -> bool {
+        if let Some(usual) = commits.quantile(0.9).filter(|_| self.usual_ns == 0 || !has_bulk) {
+            self.usual_ns = usual.as_nanos() as u64;
+        }
+        let slow = if has_bulk { commits.count_above(Duration::from_nanos(2 * self.usual_ns)) } else { 0 };
+        self.spend(commits.count(), slow)
+    }
+
+    fn spend(&mut self, commits: u64, slow: u64) -> bool {
+        self.excess = self.excess.saturating_add(slow.saturating_mul(SLOW_SHARE)).saturating_sub(commits);
         let is_exceeded = self.excess >= EXCESS_MAX * SLOW_SHARE;
         if is_exceeded {
             self.excess = 0;
@@ -65,11 +83,18 @@ impl CommitBudget {
     }
 }
 
-/// The rate of one stream of bulk work.
+/// The rate of one stream of bulk work. All rates are in bytes a second.
 #[derive(Debug)]
 pub(crate) struct BulkPace {
-    /// The rate in bytes a second after the work has last yielded, and the time of that.
-    lowered: Option<(u64, Time)>,
+    limit: u64,
+    rate: u64,
+    /// The highest real rate at which the work has yielded.
+    highest: u64,
+    /// The time at which it has last yielded, unless it has rested since.
+    lowered_at: Option<Time>,
+    /// The rate of that time if the work could go no lower, until the rate has risen by a quarter.
+    slowest: Option<u64>,
+    charged_at: Time,
     next_at: Time,
     /// The real rate: the beginning and the bytes of the last two periods of measurement.
     periods: [(Time, u64); 2],
@@ -77,17 +102,23 @@ pub(crate) struct BulkPace {
 
 impl Default for BulkPace {
     fn default() -> BulkPace {
-        BulkPace { lowered: None, next_at: Time(0), periods: [(Time(0), 0); 2] }
+        BulkPace::up_to(RATE_MAX)
     }
 }
 
 impl BulkPace {
-    /// Returns the allowed rate in bytes a second.
-    fn rate(&self, now: Time) -> u64 {
-        let Some((rate, at)) = self.lowered else { return RATE_MAX };
-        let thousandths = now.since(at).as_micros() as u64 / DOUBLING_TIME.as_millis() as u64;
-        let doubled = rate << (thousandths / 1000).min(16);
-        (doubled + doubled / 1000 * (thousandths % 1000)).min(RATE_MAX)
+    /// Returns a pace that never exceeds an operator's limit.
+    pub(crate) fn up_to(limit: u64) -> BulkPace {
+        BulkPace {
+            limit,
+            rate: limit,
+            highest: 0,
+            lowered_at: None,
+            slowest: None,
+            charged_at: Time(0),
+            next_at: Time(0),
+            periods: [(Time(0), 0); 2],
+        }
     }
 
     /// Returns the time from which the rate allows more bytes.
@@ -97,29 +128,39 @@ impl BulkPace {
 
     /// Notes bytes that were moved.
     pub(crate) fn charge(&mut self, now: Time, bytes: u64) {
-        let [_, last] = self.periods;
-        if now.since(last.0) >= SETTLING_TIME {
-            let is_resumed = now.since(last.0) >= 4 * SETTLING_TIME;
-            self.periods = [if is_resumed { (now, 0) } else { last }, (now, 0)];
+        if self.next_at == Time(0) || now.since(self.next_at) >= REST_TIME {
+            *self = BulkPace { periods: [(now, 0); 2], ..BulkPace::up_to(self.limit) };
+        }
+        if now.since(self.periods[1].0) >= SETTLING_TIME {
+            self.periods = [self.periods[1], (now, 0)];
         }
         self.periods[1].1 += bytes;
+        let passed = now.since(core::mem::replace(&mut self.charged_at, now));
+        let doublings = passed.div_duration_f64(DOUBLING_TIME).min(bytes as f64 / DOUBLING_BYTES as f64);
+        self.rate = self.limit.min((self.rate as f64 * (1.0 + doublings * core::f64::consts::LN_2)) as u64);
+        self.slowest.take_if(|slowest| self.rate > *slowest + *slowest / 4);
         let begins_at = self.next_at.max(Time(now.0.saturating_sub(SLACK.as_nanos() as u64)));
-        self.next_at = begins_at.plus(Duration::from_nanos(bytes * NANOS_PER_SECOND / self.rate(now)));
+        self.next_at = begins_at.plus(Duration::from_secs_f64(bytes as f64 / self.rate as f64));
     }
 
-    /// Halves the rate, because commits have exceeded their budget.
-    pub(crate) fn give_way(&mut self, now: Time) {
-        if self.lowered.is_some_and(|(_, at)| now.since(at) < SETTLING_TIME) {
+    /// Halves the rate, because commits have exceeded their budget. The work needs at least the rate `needed`.
+    pub(crate) fn give_way(&mut self, now: Time, needed: u64) {
+        if self.lowered_at.is_some_and(|at| now.since(at) < SETTLING_TIME) {
             return;
         }
         let [(begun_at, earlier_bytes), (_, bytes)] = self.periods;
-        let real = (earlier_bytes + bytes) as f64 / now.since(begun_at).max(SLACK).as_secs_f64();
-        self.lowered = Some(((self.rate(now).min(real as u64) / 2).max(RATE_MIN), now));
+        let real = ((earlier_bytes + bytes) as f64 / now.since(begun_at).max(SLACK).as_secs_f64()) as u64;
+        self.highest = self.highest.max(real);
+        let lowest = needed.max((self.highest / 4).clamp(NARROW_RATE_MIN, RATE_MIN));
+        let halved = self.rate.min(real) / 2;
+        self.rate = halved.max(lowest).min(self.limit);
+        self.slowest = (halved <= lowest / 2 + lowest / 8).then_some(self.rate);
+        self.lowered_at = Some(now);
     }
 
-    /// Returns whether the work is so slow that it is not the cause of slow commits.
-    pub(crate) fn is_slowest(&self, now: Time) -> bool {
-        self.lowered.is_some_and(|(rate, at)| rate == RATE_MIN && now.since(at) < SETTLING_TIME)
+    /// Returns whether commits were too slow even at the lowest rate. The work is then not the cause.
+    pub(crate) fn is_slowest(&self) -> bool {
+        self.slowest.is_some()
     }
 }
 
@@ -149,10 +190,10 @@ mod tests {
                 moved += counts * PIECE_BYTES;
             }
             if step % (4000 / commits_a_second) == 0 {
-                let took = time_of(step / (4000 / commits_a_second), pace.rate(now));
+                let took = time_of(step / (4000 / commits_a_second), pace.rate);
                 slow += counts * u64::from(took > 2 * USUAL);
-                if budget.record(took, !pace.is_slowest(now)) {
-                    pace.give_way(now);
+                if budget.record(took, !pace.is_slowest()) {
+                    pace.give_way(now, 0);
                 }
             }
         }
@@ -178,5 +219,40 @@ mod tests {
     #[test]
     fn commits_that_are_slow_for_another_reason_do_not_hold_the_work_back() {
         assert_eq!(run(2000, |_, _| 10 * USUAL).0, 1000);
+    }
+
+    /// Returns the rate of work that has run at `real` for a second, and has then yielded again and again.
+    fn lowest_rate(mut pace: BulkPace, real: u64, needed: u64) -> u64 {
+        let mut now = Time(1_000_000_000);
+        for piece in 0..real / PIECE_BYTES + 100 {
+            pace.charge(now, PIECE_BYTES);
+            now = pace.next_at().max(now.plus(Duration::from_secs(PIECE_BYTES) / real as u32));
+            if piece >= real / PIECE_BYTES {
+                pace.give_way(now, needed);
+            }
+        }
+        pace.rate / MIB
+    }
+
+    #[test]
+    fn lowest_rate_leaves_room_on_a_narrow_link_and_outruns_the_log() {
+        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 0), 16);
+        assert_eq!(lowest_rate(BulkPace::default(), 10 * MIB, 0), 2);
+        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 300 * MIB), 300);
+        assert_eq!(lowest_rate(BulkPace::up_to(50 * MIB), 1000 * MIB, 300 * MIB), 50);
+    }
+
+    #[test]
+    fn histograms_exceed_the_same_budget() {
+        let commits = |slow| {
+            let mut commits = Histogram::default();
+            (0..160).for_each(|number| commits.record(if number < slow { 3 * USUAL } else { USUAL }));
+            commits
+        };
+        let mut budget = CommitBudget::default();
+        assert!(!budget.record_all(&commits(0), true));
+        assert!((0..100).all(|_| !budget.record_all(&commits(10), true)));
+        assert!(budget.record_all(&commits(13), true));
+        assert!(!budget.record_all(&commits(160), false) && !budget.record_all(&commits(160), true));
     }
 }

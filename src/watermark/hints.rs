@@ -4,6 +4,7 @@
 
 use core::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
+use crate::types::progress::TransferProgress;
 use crate::types::{NodeId, NodeSet};
 
 /// Stands for the length of a checkpoint that no peer has. An engine that makes marks then saves one.
@@ -29,7 +30,9 @@ pub(crate) struct EngineHints {
     pub(crate) lanes_with_laggard: LaneTally,
     /// The length of the checkpoint that this node fetches, or catches up after. 0 otherwise, or [`ASKS_FOR_SAVE`].
     pub(crate) fetched_bytes: AtomicU64,
-    /// Whether that catch-up has come too late before.
+    /// The [`TransferProgress`] of a fetch that runs.
+    fetch_progress: AtomicU64,
+    /// Whether the catch-up after a fetch has come too late before.
     pub(crate) is_outrun: AtomicBool,
     /// Whether the log drops entries by a mark of the node's engine.
     pub(crate) counts_mark: AtomicBool,
@@ -116,6 +119,14 @@ pub(crate) struct PublishedHints {
 }
 
 impl EngineHints {
+    pub(crate) fn set_fetch_progress(&self, progress: Option<TransferProgress>) {
+        self.fetch_progress.store(bytemuck::cast(progress.unwrap_or_default()), Ordering::Relaxed);
+    }
+
+    pub(crate) fn fetch_progress(&self) -> TransferProgress {
+        bytemuck::cast(self.fetch_progress.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn publish(&self, hints: PublishedHints) {
         self.home.store(hints.home.map_or(0, |node| node.0), Ordering::Relaxed);
         self.eligible.store(hints.eligible.0, Ordering::Relaxed);

@@ -17,6 +17,7 @@ use super::{names, numbered};
 use crate::backup::files::{copy_checked, file_error, lock_directory, open_private, read_manifest, sync};
 use crate::backup::{Backup, CHECKPOINT};
 use crate::checkpoint::Checkpoint;
+use crate::client::overview::gate::BulkGate;
 use crate::os::flock::LockedFile;
 use crate::os::random::random_u64;
 
@@ -283,7 +284,7 @@ impl LockedSeries {
     }
 
     /// Stores the shared files of a checkpoint of which the series has no sound copy.
-    pub(crate) fn share(&self, checkpoint: &Checkpoint) -> Result<(), String> {
+    pub(crate) fn share(&self, checkpoint: &Checkpoint, gate: Option<&BulkGate>) -> Result<(), String> {
         self.delete_unused(Some(checkpoint))?;
         let shared = self.series().shared;
         let mut copies = shared.list()?;
@@ -294,7 +295,8 @@ impl LockedSeries {
             }
             let unfinished = self.work().join("file");
             let path = shared.new_path(file);
-            let stored = copy_checked(checkpoint, file, &unfinished).and_then(|()| self.publish(&unfinished, &path));
+            let stored =
+                copy_checked(checkpoint, file, &unfinished, gate).and_then(|()| self.publish(&unfinished, &path));
             stored.inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
             shared.verified().insert(path.clone());
             for damaged in std::mem::replace(known, vec![path]) {

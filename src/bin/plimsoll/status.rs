@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use plimsoll::client::ClientError;
-use plimsoll::client::overview::{ClusterProblem, EngineActivity, Overview};
+use plimsoll::client::overview::{ClusterProblem, EngineActivity, NodeTransfer, Overview};
 use plimsoll::types::{NodeSet, ShardId};
 use serde_json::json;
 
@@ -40,6 +40,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     } else {
         print_line(&format!("{overview}"));
         overview.problems().iter().for_each(|problem| print_line(&format!("- {problem}")));
+        overview.transfers().iter().for_each(|transfer| print_line(&format!("- {transfer}")));
         if let Some(engines) = overview.describe_engines() {
             print_line(&format!("\n{engines}\n{}", engine_table(&overview.engine_activities())));
         }
@@ -118,6 +119,7 @@ fn as_json(overview: &Overview, shards: usize) -> String {
             "earlier_backups": ids(way_back.earlier_backups),
         },
         "backups": overview.backups().iter().map(backup_as_json).collect::<Vec<_>>(),
+        "transfers": overview.transfers().iter().map(transfer_as_json).collect::<Vec<_>>(),
         "has_bundles": overview.has_bundles(),
         "topics_without_retention": overview.topics_without_retention(),
         "verdict": overview.to_string(),
@@ -145,6 +147,13 @@ fn backup_as_json(backup: &ContinuousBackup) -> serde_json::Value {
     json!({
         "node": backup.node.0, "directory": backup.directory,
         "lag_s": backup.lag.as_secs_f64(), "silence_s": backup.silence.as_secs_f64(), "is_heard": backup.is_heard,
+    })
+}
+
+fn transfer_as_json(transfer: &NodeTransfer) -> serde_json::Value {
+    json!({
+        "node": transfer.node.0, "kind": transfer.kind.name(), "bytes_per_s": transfer.bytes_per_s,
+        "left_s": transfer.left.map(|left| left.as_secs_f64()),
     })
 }
 

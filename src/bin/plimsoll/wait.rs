@@ -31,7 +31,7 @@ const OBSTACLES: [&str; 13] = [
 /// Pause between two looks at the cluster.
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 
-/// Time for which the command waits without a word.
+/// Time for which the command waits without a word, and the time between two lines about a transfer.
 const SILENT_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
@@ -58,15 +58,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
     let options = arguments.target.undiscovered_options()?;
     let begun = Instant::now();
     let mut explain_at = Some(begun + SILENT_WAIT);
+    let mut report_at = begun + SILENT_WAIT;
     let mut client = None;
     let mut goals = Vec::new();
     loop {
         let connected = client.take().map_or_else(|| Client::connect(options.clone()), Ok);
+        let mut transfers = Vec::new();
         let obstacle = match connected {
             Ok(connected) => {
                 let client = client.insert(connected);
                 let shards = 0..client.shards();
-                find_obstacle(&Overview::collect(client, shards, options.deadline), &arguments.except, &mut goals)
+                let overview = Overview::collect(client, shards, options.deadline);
+                transfers = overview.transfers();
+                find_obstacle(&overview, &arguments.except, &mut goals)
             }
             Err(error @ ClientError::Credentials(_)) => return Err(error.into()),
             Err(error) => Some(WaitObstacle::Present(error.to_string())),
@@ -91,6 +95,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         }
         if explain_at.take_if(|at| Instant::now() >= *at).is_some() {
             print_error(&format!("waiting up to {} s, as set by --within: {why}", arguments.within));
+        }
+        if Instant::now() >= report_at && !transfers.is_empty() {
+            report_at = Instant::now() + SILENT_WAIT;
+            transfers.iter().for_each(|transfer| print_error(&transfer.to_string()));
         }
         std::thread::park_timeout(POLL_PERIOD);
     }

@@ -115,7 +115,7 @@ fn search_finds_decay_although_each_read_meets_a_newer_checkpoint() {
         drop(store.save_links(&tables).unwrap());
         decay(tables[decayed]);
         let mut read_bytes = 0;
-        let found = DecaySearch::new(&store.0).run(&mut |len_bytes, _| {
+        let found = DecaySearch::new(&store.0).run(&mut |len_bytes| {
             read_bytes += len_bytes;
             drop(store.save_links(&tables).unwrap());
             store.0.remove_unused().is_ok()
@@ -140,7 +140,7 @@ fn interrupted_search_goes_on_after_the_last_long_file() {
     drop(store.save_links(&tables.each_ref().map(PathBuf::as_path)).unwrap());
     let mut read_mib = 0;
     let mut count_until = |search: DecaySearch<'_>, last_mib| {
-        let ended = search.run(&mut |len_bytes, _| {
+        let ended = search.run(&mut |len_bytes| {
             read_mib += len_bytes >> 20;
             read_mib < last_mib
         });

@@ -6,6 +6,7 @@ use super::shard_set::ShardSet;
 use super::timers::Timers;
 use crate::lane::LaneOptions;
 use crate::limits::APPEND_BYTES_MAX;
+use crate::types::progress::TransferMeter;
 use crate::types::{Index, NodeId, NodeSet, Time};
 
 /// The part of the log that a round covers, unless there is a hurry.
@@ -36,6 +37,7 @@ pub(crate) struct PeerCatchUp {
     /// Bytes that the growth of the log entitles the peer to, as of the offset `owed_until`.
     pub(crate) owed_bytes: u64,
     pub(crate) owed_until: u64,
+    pub(crate) meter: TransferMeter,
 }
 
 #[derive(Clone, Copy)]
@@ -79,6 +81,7 @@ impl PeerCatchUp {
             read_for: None,
             owed_bytes: 0,
             owed_until: 0,
+            meter: TransferMeter::default(),
         }
     }
 }

@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use crate::io::Clock;
 use crate::raft::{Raft, Role};
-use crate::types::pace::{BulkPace, CommitBudget};
+use crate::types::pace::{BulkPace, CommitBudget, RATE_MIN};
 use crate::types::{EntryId, Histogram, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
@@ -45,7 +45,8 @@ pub(crate) struct Latencies {
     pub(crate) catch_up: CatchUpPace,
 }
 
-/// The rate at which a lane sends old entries beyond its own load. It follows the stage [`RecordStage::Commit`].
+/// The rate at which a lane sends old entries beyond its own load, and requests copies for repairs. It follows the
+/// stage [`RecordStage::Commit`].
 #[derive(Default)]
 pub(crate) struct CatchUpPace {
     pub(crate) is_running: bool,
@@ -57,8 +58,8 @@ pub(crate) struct CatchUpPace {
 impl CatchUpPace {
     fn on_commit(&mut self, now: Time, took: Duration) {
         self.committed_at = Some(now);
-        if self.budget.record(took, self.is_running && !self.pace.is_slowest(now)) {
-            self.pace.give_way(now);
+        if self.budget.record(took, self.is_running && !self.pace.is_slowest()) {
+            self.pace.give_way(now, RATE_MIN);
         }
     }
 

@@ -22,6 +22,7 @@ use crate::lane::shard::Shard;
 use crate::lane::shard::backlog::awaits_followers;
 use crate::limits::PEER_OUTGOING_BYTES_MAX;
 use crate::raft::Intake;
+use crate::types::progress::TransferMeter;
 use crate::types::{NodeId, Time};
 
 /// Bytes in flight to a lagging peer. The link still has room for a round, whose last record may be long.
@@ -97,7 +98,7 @@ pub(crate) fn run<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>) {
         }
         cx.timers.wake_by(cx.catch_ups.peers[slot].look_at);
     }
-    cx.latencies.catch_up.is_running = !cx.catch_ups.lagging.is_empty();
+    cx.latencies.catch_up.is_running = !cx.catch_ups.lagging.is_empty() || cx.log.has_repairs();
 }
 
 /// Starts a round if one is due. Returns when to look again, unless the peer answers or a read ends earlier.
@@ -109,6 +110,8 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
     let grown = end - core::mem::replace(&mut peer.owed_until, end);
     peer.owed_bytes = (peer.owed_bytes + grown + grown / 2).min(OWED_BYTES_MAX);
     peer.is_needed = survey.is_needed;
+    let left_bytes = end.saturating_sub(survey.oldest.offset);
+    peer.meter.note(cx.now, 0, left_bytes);
     if cx.now < peer.surveyed_at && shards.len() > 1 && !survey.is_awaited {
         return peer.surveyed_at;
     }
@@ -127,6 +130,7 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
         return later;
     }
     let sent_bytes = send_round(shards, cx, slot, offset + round_bytes);
+    cx.catch_ups.peers[slot].meter.note(cx.now, sent_bytes, left_bytes.saturating_sub(sent_bytes));
     if cause == RoundCause::Pace {
         // A round with few entries may have needed a whole read.
         cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(ROUND_BYTES / 2));
@@ -216,6 +220,7 @@ fn survey<P: Platform>(shards: &[Shard], cx: &mut Context<P>, slot: usize) -> Op
     }
     let Some(&oldest) = queue.iter().min_by_key(|queued| queued.offset) else {
         peer.shards.clear();
+        peer.meter = TransferMeter::default();
         *lagging = lagging.without(peer.id);
         return None;
     };

@@ -85,7 +85,10 @@ impl LaneRepairs {
     ) {
         let requests = &mut self.requests;
         match message {
-            RepairMessage::Copy(record) => cx.log.offer_copy(from, record),
+            RepairMessage::Copy(record) => {
+                cx.latencies.catch_up.pace.charge(cx.now, record.len() as u64);
+                cx.log.offer_copy(from, record);
+            }
             RepairMessage::Survey { shard, round, from: first } => {
                 self.surveys.on_question((from, shard, round, first))
             }
@@ -212,6 +215,10 @@ fn is_any_scan_stuck<P: Platform>(cx: &Context<P>) -> bool {
 
 #[cold]
 fn request_copies<P: Platform>(cx: &mut Context<P>, link: &mut P::PeerTransport) {
+    let paced_until = cx.latencies.catch_up.pace.next_at();
+    if cx.now < paced_until {
+        return cx.timers.wake_by(paced_until);
+    }
     while let Some((shard, id)) = cx.log.next_wanted() {
         for peer in cx.connected_peers.met().iter() {
             // A later tick repeats the request.

@@ -49,6 +49,7 @@ impl Shard {
             }
         }
         report_room(self.id, cx, &mut report);
+        report_transfers(cx, &mut report);
         report.note(Symptom::DiskStalled, raft.fitness() == Fitness::Stalled);
         report.note(Symptom::DirectoryLost, cx.host().has_lost_directory() || cx.log.repairer().has_lost_files());
         report.note(Symptom::NoSoundLog, lacks_sound_log(&self.raft, cx));
@@ -106,4 +107,20 @@ fn report_room<P: Platform>(shard: ShardId, cx: &Context<P>, report: &mut Health
     report.note(if is_full { Symptom::LogFull } else { Symptom::MachineFull }, is_refused);
     // A missing directory delays a segment just as a full filesystem does.
     report.note(Symptom::NoSpace, cx.log.writer().lacks_space() && !cx.log.repairer().has_lost_files());
+}
+
+fn report_transfers<P: Platform>(cx: &Context<P>, report: &mut HealthReport) {
+    report.log_end_bytes = cx.log.writer().end_offset();
+    report.fetch = cx.streams.as_ref().map(|streams| streams.table.hints.fetch_progress()).unwrap_or_default();
+    let progress_of = |node| {
+        let peer = &cx.catch_ups.peers[cx.catch_ups.slot_of(node)?];
+        let is_heard = cx.now.since(peer.heard_at) <= cx.options.election_timeout;
+        peer.meter.progress(cx.now).filter(|_| is_heard).map(|progress| (node, progress))
+    };
+    for (place, (node, progress)) in
+        report.catch_ups.iter_mut().zip(cx.catch_ups.lagging.iter().filter_map(progress_of))
+    {
+        report.catching_up.insert(node);
+        *place = progress;
+    }
 }

@@ -142,6 +142,25 @@ fn slow_writes_slow_a_catch_up_unless_the_majority_needs_the_follower() {
 }
 
 #[test]
+fn leader_reports_the_rate_and_the_end_of_a_catch_up() {
+    let mut trio = with_backlog(2, 2, 100_000, 32 * MIB);
+    let report = |trio: &Trio| trio.lanes[0].shards[0].health_report(&trio.lanes[0].context);
+    assert!(report(&trio).catching_up.is_empty());
+    trio.step = Duration::from_millis(5);
+    trio.cuts.clear();
+    trio.run_until(10 * TIMEOUT, |trio| received_bytes(trio) > 20 * MIB);
+    let halfway = report(&trio);
+    let left = trio.run_until(10 * TIMEOUT, |trio| report(trio).catching_up.is_empty());
+    let [progress, ..] = halfway.catch_ups;
+    assert_eq!(halfway.catching_up.len(), 1);
+    let left_ms = left.as_millis() as u32;
+    assert!((left_ms / 2..2 * left_ms).contains(&progress.left_ms), "{progress:?} for {left:?}");
+    let left_kib = u64::from(progress.kib_per_s) * u64::from(progress.left_ms) / 1000;
+    assert!((6 << 10..13 << 10).contains(&left_kib), "{progress:?}");
+    assert!(received_bytes(&trio) > 29 * MIB);
+}
+
+#[test]
 fn follower_catches_up_under_a_load_above_the_lowest_pace() {
     let mut trio = with_backlog(2, 2, 100_000, 8 * MIB);
     trio.step = Duration::from_micros(500);

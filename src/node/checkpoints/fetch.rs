@@ -8,7 +8,6 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
 
 use crate::address::{Address, set_address};
 use crate::checkpoint::{
@@ -19,6 +18,7 @@ use crate::limits::SHARDS_MAX;
 use crate::node::roster::Roster;
 use crate::node::tls::credentials::SharedSecurity;
 use crate::node::tls::dial;
+use crate::os::background::write_behind;
 use crate::security::FrameSocket;
 use crate::types::NodeId;
 use crate::watermark::need::{CheckpointNeed, CheckpointOffer};
@@ -35,8 +35,16 @@ const REQUESTS_IN_FLIGHT: u64 = 8;
 /// The length of a file that a power cut may undo.
 const FLUSH_BYTES: u64 = 64 << 20;
 
-/// Waits for this time. Returns false if the transfer is to stop.
-type PauseFn<'a> = &'a mut dyn FnMut(Duration) -> bool;
+/// A piece of a file that has arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FetchedPiece {
+    pub(super) len_bytes: usize,
+    /// The bytes of all files that are still missing.
+    pub(super) left_bytes: u64,
+}
+
+/// Makes the pause after a piece. Returns false if the transfer is to stop.
+type PauseFn<'a> = &'a mut dyn FnMut(FetchedPiece) -> bool;
 
 pub(super) struct Fetcher {
     identity: Identity,
@@ -211,8 +219,12 @@ impl Fetcher {
         let transfer =
             CheckpointTransfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
         self.begun_bytes.store(manifest.files.iter().map(|file| file.len_bytes).sum(), Ordering::Relaxed);
+        let mut later_bytes: u64 = transfer.missing().map(|(_, len_bytes, _)| len_bytes).sum();
         for (at, len_bytes, path) in transfer.missing() {
-            if !source.fetch_file(at as u32 + 1, len_bytes, &path, pause)? {
+            later_bytes -= len_bytes;
+            let mut pause =
+                |piece: FetchedPiece| pause(FetchedPiece { left_bytes: piece.left_bytes + later_bytes, ..piece });
+            if !source.fetch_file(at as u32 + 1, len_bytes, &path, &mut pause)? {
                 return Ok(Attempt::Stopped);
             }
         }
@@ -293,15 +305,13 @@ impl Source {
         }
     }
 
-    /// Fetches the rest of a file, durably. Pauses after each piece for as long as the piece took: a transfer uses at
-    /// most half of the network and of the disk. Returns false if `pause` ends it.
+    /// Fetches the rest of a file, durably. Returns false if `pause` ends it.
     fn fetch_file(&mut self, number: u32, len_bytes: u64, path: &Path, pause: PauseFn<'_>) -> io::Result<bool> {
         let mut file = OpenOptions::new().create(true).append(true).open(path).at("create", path)?;
         let mut present = file.metadata().at("read", path)?.len();
         let mut asked = present;
         let mut flushed = present;
         while present < len_bytes {
-            let begun = Instant::now();
             while asked < len_bytes.min(present + REQUESTS_IN_FLIGHT * PIECE_BYTES) {
                 self.socket.send(&PieceRequest { file: number, offset: asked }.encode(), &[])?;
                 asked += PIECE_BYTES;
@@ -311,12 +321,13 @@ impl Source {
                 return Err(io::Error::other("it sends a file of another length than its manifest says"));
             }
             file.write_all(piece).at("write", path)?;
+            write_behind(&file);
             present += piece.len() as u64;
             if present - flushed >= FLUSH_BYTES {
                 file.sync_data().at("flush", path)?;
                 flushed = present;
             }
-            if !pause(begun.elapsed()) {
+            if !pause(FetchedPiece { len_bytes: piece.len(), left_bytes: len_bytes - present }) {
                 return Ok(false);
             }
         }

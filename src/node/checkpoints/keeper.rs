@@ -17,16 +17,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use super::catch_up::CatchUp;
-use super::fetch::{FetchError, Fetcher};
+use super::fetch::{FetchError, FetchedPiece, Fetcher};
 use super::problems::ProblemLog;
 use crate::checkpoint::{AuthorRule, Checkpoint, CheckpointStore, DamageReport, MANIFEST, MarkVersion, TablesMark};
+use crate::client::overview::gate::BulkGate;
 use crate::config::Config;
 use crate::logging::{Level, log, log_info};
 use crate::node::roster::Roster;
 use crate::node::store::founding::{SharedFounding, set_aside_foreign};
 use crate::node::store::notes::BackupNote;
 use crate::os::random::random_u64;
-use crate::types::{Index, LaneId, NodeId, ShardId};
+use crate::types::progress::TransferMeter;
+use crate::types::{Index, LaneId, NodeId, ShardId, Time};
 use crate::watermark::hints::{ASKS_FOR_SAVE, OrderedFetch};
 use crate::watermark::need::{CheckpointNeed, prefers_mark};
 use crate::watermark::table::WatermarkTable;
@@ -53,6 +55,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Keeper {
     config: Arc<Config>,
     roster: Arc<Roster>,
+    gate: Arc<BulkGate>,
     founding: SharedFounding,
     store: CheckpointStore,
     table: Arc<WatermarkTable>,
@@ -87,6 +90,7 @@ pub(super) struct Keeper {
 impl Keeper {
     pub(super) fn new(
         roster: &Arc<Roster>,
+        gate: Arc<BulkGate>,
         founding: SharedFounding,
         table: Arc<WatermarkTable>,
         fetcher: Fetcher,
@@ -97,6 +101,7 @@ impl Keeper {
             store: CheckpointStore::new(config.checkpoints()),
             config,
             roster: Arc::clone(roster),
+            gate,
             founding,
             fetcher: Some(fetcher),
             table,
@@ -258,6 +263,14 @@ impl Keeper {
         self.catch_up = Some(CatchUp::on_piece(self.catch_up, Instant::now(), bytes));
     }
 
+    /// Reports the progress of a transfer that has begun at `begun`, and returns the pause after its piece.
+    fn pace(&self, meter: &mut TransferMeter, begun: Instant, piece: FetchedPiece) -> Duration {
+        let now = Time(0).plus(begun.elapsed());
+        meter.note(now, piece.len_bytes as u64, piece.left_bytes);
+        self.table.hints.set_fetch_progress(meter.progress(now));
+        self.gate.pause_after(piece.len_bytes)
+    }
+
     /// Returns the node's need for a checkpoint, unless its engine is about to meet it.
     fn take_need(&mut self) -> Option<CheckpointNeed> {
         let mut need = CheckpointNeed::take(&self.table, self.config.shards, self.damaged.is_some())?;
@@ -327,11 +340,17 @@ impl Keeper {
         let bytes = Arc::clone(&fetcher.begun_bytes);
         bytes.store(0, Ordering::Relaxed);
         let reports = self.table.checkpoints();
-        let fetched = fetcher.fetch(&need, &mut |time| {
+        let mut meter = TransferMeter::default();
+        let mut next_look = begun;
+        let fetched = fetcher.fetch(&need, &mut |piece| {
             self.on_piece(bytes.load(Ordering::Relaxed));
-            self.look();
-            (need.is_missing || self.table.checkpoints() == reports) && pause(time)
+            if Instant::now() >= next_look {
+                self.look();
+                next_look = Instant::now() + self.look_interval();
+            }
+            (need.is_missing || self.table.checkpoints() == reports) && pause(self.pace(&mut meter, begun, piece))
         });
+        self.table.hints.set_fetch_progress(None);
         self.fetcher = Some(fetcher);
         // A newer checkpoint would waste the parts of a transfer that was interrupted.
         let has_found_none = matches!(fetched, Err(FetchError::NoneNewer(_))) && bytes.load(Ordering::Relaxed) == 0;
@@ -371,11 +390,13 @@ impl Keeper {
         own.resize(self.config.shards as usize, Index::ZERO);
         let begun = Instant::now();
         let bytes = Arc::clone(&fetcher.begun_bytes);
-        let mut fetched = fetcher.replace_from(source, &CheckpointNeed::replacing(own), &mut |time| {
+        let mut meter = TransferMeter::default();
+        let mut fetched = fetcher.replace_from(source, &CheckpointNeed::replacing(own), &mut |piece| {
             self.on_piece(bytes.load(Ordering::Relaxed));
             self.report_catch_up();
-            pause(time) && self.table.hints.ordered_fetch() == order
+            pause(self.pace(&mut meter, begun, piece)) && self.table.hints.ordered_fetch() == order
         });
+        self.table.hints.set_fetch_progress(None);
         self.fetcher = Some(fetcher);
         if matches!(fetched, Ok(Some(_))) {
             fetched = BackupNote::RESYNC.write(&self.config, random_u64()).and(fetched);

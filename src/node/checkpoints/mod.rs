@@ -26,6 +26,7 @@ use super::store::founding::SharedFounding;
 use super::tls::credentials::SharedSecurity;
 use crate::address::Address;
 use crate::checkpoint::CheckpointStore;
+use crate::client::overview::gate::BulkGate;
 use crate::config::Config;
 use crate::identity::Identity;
 use crate::link::tcp::SecuredConnection;
@@ -52,6 +53,7 @@ impl CheckpointThreads {
     /// Starts the threads. `connections` is the receiving end of the lanes' [`ConnectionSender`].
     pub(super) fn start(
         roster: &Arc<Roster>,
+        gate: &Arc<BulkGate>,
         identity: Identity,
         founding: SharedFounding,
         table: Arc<WatermarkTable>,
@@ -67,10 +69,11 @@ impl CheckpointThreads {
         let (found, damage_reports) = channel();
         let mut threads = CheckpointThreads { stops: vec![stop, stop_scrubber], threads: Vec::new() };
         let fetcher = Fetcher::new(identity, Vec::new(), store.clone(), security);
-        let keeper = Keeper::new(roster, founding, Arc::clone(&table), fetcher, damage_reports);
+        let keeper = Keeper::new(roster, Arc::clone(gate), founding, Arc::clone(&table), fetcher, damage_reports);
         threads.spawn(config, "checkpoints", move || keeper.run(&stopped))?;
         let scrubbed = store.clone();
-        threads.spawn(config, "checkpoint-scrub", move || scrub::run(&scrubbed, &found, &scrubber_stopped))?;
+        let gate = Arc::clone(gate);
+        threads.spawn(config, "checkpoint-scrub", move || scrub::run(&scrubbed, &gate, &found, &scrubber_stopped))?;
         threads.spawn(config, "checkpoint-server", move || serve::run(&store, &table.hints, &connections))?;
         Ok(threads)
     }
@@ -95,11 +98,13 @@ pub(super) fn fetch_newest(
     let security = SharedSecurity::load(config).map_err(|error| error.to_string())?;
     store.create().map_err(|error| error.to_string())?;
     let need = CheckpointNeed::replacing(vec![Index::ZERO; config.shards as usize]);
-    let fetched =
-        Fetcher::new(super::store::identity::of_visitor(config), peers, store, security).fetch(&need, &mut |pause| {
-            std::thread::park_timeout(pause);
-            true
-        });
+    let options = config.client_options();
+    let gate = BulkGate::new(move || options.clone());
+    let mut fetcher = Fetcher::new(super::store::identity::of_visitor(config), peers, store, security);
+    let fetched = fetcher.fetch(&need, &mut |piece| {
+        gate.pass(piece.len_bytes);
+        true
+    });
     fetched.map(|(_, peer)| peer).map_err(|error| error.to_string())
 }
 

@@ -1,7 +1,7 @@
 //! Looks for decay in the node's newest checkpoint, which may be the only copy here of the entries that it covers. It
-//! reads the files after the start and then once a day, at the rate of the log's scrubber, or fast enough for one
-//! search a week. It reads them at once and at full speed when an engine has found damage, when the length or the time
-//! of a file changes, or when a damaged checkpoint gets a successor, which may share the damaged file.
+//! reads the files after the start and then once a day, at the pace of bulk work. It reads them at once and at full
+//! speed when an engine has found damage, when the length or the time of a file changes, or when a damaged checkpoint
+//! gets a successor, which may share the damaged file.
 
 use std::io;
 use std::path::PathBuf;
@@ -9,8 +9,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
 use crate::checkpoint::{ChangeWatch, CheckpointStore, DamageReport, DecaySearch};
+use crate::client::overview::gate::BulkGate;
 use crate::logging::{Level, log};
-use crate::node::store::scrubber::{BYTES_PER_SECOND, SEARCH_INTERVAL};
+use crate::node::store::scrubber::SEARCH_INTERVAL;
 
 /// Interval at which the scrubber looks for an engine's report, and for changed files.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,9 +21,6 @@ const PAUSE_PER_LOOK: u32 = 50;
 
 /// The longest pause between two looks at the files.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(5);
-
-/// The longest time for which a search pauses between its reads.
-const SEARCH_TIME_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// The reasons to read the newest checkpoint at once.
 struct DamageSigns {
@@ -46,16 +44,16 @@ impl DamageSigns {
 }
 
 /// Sends damage to `found` until `stopped` is closed.
-pub(super) fn run(store: &CheckpointStore, found: &Sender<DamageReport>, stopped: &Receiver<()>) {
+pub(super) fn run(store: &CheckpointStore, gate: &BulkGate, found: &Sender<DamageReport>, stopped: &Receiver<()>) {
     let mut signs = DamageSigns { watch: ChangeWatch::default(), next_look: Instant::now(), damaged: None };
     let mut rest = DecaySearch::interrupted(store);
     let mut is_urgent = false;
     loop {
         let is_slow = !std::mem::take(&mut is_urgent);
         // A sign of damage ends a slow search, which may have passed that file.
-        let mut pace = |len_bytes: usize, total_bytes: u64| {
+        let mut pace = |len_bytes: usize| {
             is_urgent = is_slow && signs.take(store);
-            !is_urgent && pause(stopped, if is_slow { reading_time(len_bytes, total_bytes) } else { Duration::ZERO })
+            !is_urgent && pause(stopped, if is_slow { gate.pause_after(len_bytes) } else { Duration::ZERO })
         };
         // A whole search follows the rest of an interrupted one at once.
         let interval = if rest.is_some() { REPORT_INTERVAL } else { SEARCH_INTERVAL };
@@ -76,12 +74,6 @@ pub(super) fn run(store: &CheckpointStore, found: &Sender<DamageReport>, stopped
             is_urgent = signs.take(store);
         }
     }
-}
-
-/// Returns the pause after a read of a slow search through a checkpoint of `total_bytes`.
-fn reading_time(len_bytes: usize, total_bytes: u64) -> Duration {
-    let bytes_per_second = BYTES_PER_SECOND.max(total_bytes as f64 / SEARCH_TIME_MAX.as_secs_f64());
-    Duration::from_secs_f64(len_bytes as f64 / bytes_per_second)
 }
 
 /// Returns false if the node stops.

@@ -1,5 +1,5 @@
 //! Looks for decay in a lane's log while the lane runs, because opening a log reads only the indexes of full segments.
-//! It reads the whole log after the start and then at intervals, at a bounded rate and on no core of the lanes.
+//! It reads the whole log after the start and then at intervals, at the pace of bulk work and on no core of the lanes.
 //!
 //! The lane repairs the damage that it reports.
 
@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
 
 use super::closing;
 use super::watcher::{ScrubSignals, StorageWatcher};
+use crate::client::overview::gate::BulkGate;
 use crate::config::Config;
 use crate::disk::SegmentReader;
 use crate::io::pool::BufferPool;
@@ -21,9 +22,8 @@ use crate::log::decay::{FoundDamage, scrub};
 use crate::log::{ClosingMark, LogOptions};
 use crate::logging::{Level, log};
 use crate::os::affinity::use_all_cores;
-
-/// Bytes that are read in a second by default. A log of 4 GiB takes 17 minutes.
-pub(crate) const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
+use crate::types::Time;
+use crate::types::pace::BulkPace;
 
 /// Time between the end of one search and the next, by default.
 pub(crate) const SEARCH_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -43,7 +43,10 @@ pub(crate) struct Scrubber {
 struct Search {
     reader: SegmentReader,
     options: LogOptions,
-    bytes_per_second: f64,
+    gate: Arc<BulkGate>,
+    /// The operator's limit for this lane.
+    limit: BulkPace,
+    began: Instant,
     interval: Duration,
     found: Sender<FoundDamage>,
     shared: Arc<CachePadded<ScrubSignals>>,
@@ -57,6 +60,7 @@ impl Scrubber {
         config: &Config,
         lane: &Lane<impl Platform>,
         lost_logs: Arc<AtomicU64>,
+        gate: Arc<BulkGate>,
     ) -> Scrubber {
         let (sender, found) = channel();
         let durable = lane.durable_write();
@@ -73,7 +77,9 @@ impl Scrubber {
         let search = Search {
             reader,
             options,
-            bytes_per_second: config.log.scrub_mib_per_s.map_or(BYTES_PER_SECOND, |mib| (mib << 20) as f64),
+            gate,
+            limit: config.log.scrub_mib_per_s.map_or_else(BulkPace::default, |mib| BulkPace::up_to(mib << 20)),
+            began: Instant::now(),
             interval: config.log.scrub_interval_s.map_or(SEARCH_INTERVAL, Duration::from_secs),
             found: sender,
             shared: Arc::clone(&shared),
@@ -135,14 +141,16 @@ impl Search {
     }
 
     fn search(&mut self, stopped: &Receiver<()>) {
-        let Search { reader, options, bytes_per_second, found, shared, .. } = self;
+        let Search { reader, options, gate, limit, began, found, shared, .. } = self;
         let mut unpaused_bytes = 0;
         let mut pause = |len_bytes: usize| {
             unpaused_bytes += len_bytes;
             if unpaused_bytes < PAUSE_BYTES {
                 return true;
             }
-            let time = Duration::from_secs_f64(std::mem::take(&mut unpaused_bytes) as f64 / *bytes_per_second);
+            let now = Time(0).plus(began.elapsed());
+            limit.charge(now, unpaused_bytes as u64);
+            let time = gate.pause_after(std::mem::take(&mut unpaused_bytes)).max(limit.next_at().since(now));
             stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
         };
         let mut report = |damage| {

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bytemuck::{Pod, Zeroable};
 
 use super::{GatewayReport, LossReport, NodeFacts, SaveProblem};
+use crate::types::progress::TransferProgress;
 use crate::types::{Charter, NodeSet, crc32c};
 use crate::wire::DecodeError;
 use crate::wire::engine::EngineSurvey;
@@ -205,6 +206,13 @@ pub(crate) struct HealthReport {
     /// With [`Symptom::KnowsBackups`]: the nodes beside which a backup has stopped reporting, or lags.
     pub(crate) silent_backups: NodeSet,
     pub(crate) lagging_backups: NodeSet,
+    /// The bytes that the lane's log has grown by since some fixed time.
+    pub(crate) log_end_bytes: u64,
+    /// The node's fetch of a checkpoint.
+    pub(crate) fetch: TransferProgress,
+    /// The first peers that catch up from this lane, and their progress in the same order.
+    pub(crate) catching_up: NodeSet,
+    pub(crate) catch_ups: [TransferProgress; 4],
 }
 
 impl HealthReport {

@@ -2,9 +2,12 @@
 
 mod backups;
 mod engines;
+#[cfg(feature = "node")]
+pub(crate) mod gate;
 mod inquiry;
 mod judge;
 mod releases;
+mod transfers;
 
 use core::ops::Range;
 use core::time::Duration;
@@ -15,6 +18,7 @@ pub use self::engines::{ApplyFailure, EngineActivity};
 use self::inquiry::LaneInquiry;
 pub use self::judge::ClusterProblem;
 pub use self::releases::WayBack;
+pub use self::transfers::{NodeTransfer, TransferKind};
 use crate::client::{Client, ClientError, PossibleLoss, ShardCharter};
 use crate::health::Verdict;
 use crate::raft::Role;
