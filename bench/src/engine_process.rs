@@ -1,6 +1,7 @@
-//! A process with an embedded node and an engine without tables. The hidden command `node` runs one.
+//! A process with an embedded node and an engine that applies nothing. The hidden command `node` runs one.
 
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,14 +26,19 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// nanoseconds since 1970.
 pub(crate) const SAFE_LINE: &str = "first round safe at ";
 
+/// The line that an engine prints when its last round is safe.
+pub(crate) const LAST_SAFE_LINE: &str = "last round safe";
+
 /// The line that an engine prints when it has applied its first transaction.
 pub(crate) const APPLIED_LINE: &str = "first transaction applied";
 
 /// The file with the [`EnginePlan`], beside the nodes' configurations.
 const PLAN_FILE: &str = "engine.json";
 
-const ROUND_TRANSACTIONS: u32 = 64;
-const ROUND_BYTES: usize = 64;
+/// The only file of a checkpoint.
+const TABLES_FILE: &str = "tables";
+
+pub(crate) const ROUND_TRANSACTIONS: u32 = 64;
 
 /// The arguments with which [`Cluster`] starts a node.
 #[derive(Args, Debug)]
@@ -53,14 +59,33 @@ pub(crate) struct EnginePlan {
     pub(crate) used_streams: u32,
     /// Whether an engine owns the streams that no round uses.
     pub(crate) owns_idle_streams: bool,
-    /// Whether an engine saves checkpoints, which are empty.
+    pub(crate) transaction_bytes: u32,
+    /// Whether an engine saves checkpoints.
     pub(crate) saves: bool,
+    pub(crate) tables: EngineTables,
+}
+
+/// How an engine saves. Its tables are as long as those that it has loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EngineTables {
+    /// Each checkpoint has other bytes.
+    Rewritten,
+    /// Each checkpoint links the same file.
+    Linked,
 }
 
 impl EnginePlan {
     /// Returns the plan for engines that follow [`LEADER`], and submit nothing.
     pub(crate) fn following(streams: u32) -> EnginePlan {
-        EnginePlan { streams, rounds: 0, used_streams: streams, owns_idle_streams: false, saves: false }
+        EnginePlan {
+            streams,
+            rounds: 0,
+            used_streams: streams,
+            owns_idle_streams: false,
+            transaction_bytes: 64,
+            saves: false,
+            tables: EngineTables::Rewritten,
+        }
     }
 
     /// Lets the cluster's processes run engines with this plan when they start.
@@ -71,20 +96,24 @@ impl EnginePlan {
             "rounds": self.rounds,
             "used_streams": self.used_streams,
             "owns_idle_streams": self.owns_idle_streams,
+            "transaction_bytes": self.transaction_bytes,
             "saves": self.saves,
+            "links": self.tables == EngineTables::Linked,
         });
         let path = cluster.directory().join(PLAN_FILE);
-        std::fs::write(&path, plan.to_string()).map_err(CommandError::context(path.display()))
+        fs::write(&path, plan.to_string()).map_err(CommandError::context(path.display()))
     }
 
     fn load(path: &Path) -> Option<EnginePlan> {
-        let plan: Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
+        let plan: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
         Some(EnginePlan {
             streams: plan["streams"].as_u64()?.try_into().ok()?,
             rounds: plan["rounds"].as_u64()?,
             used_streams: plan["used_streams"].as_u64()?.try_into().ok()?,
             owns_idle_streams: plan["owns_idle_streams"].as_bool()?,
+            transaction_bytes: plan["transaction_bytes"].as_u64()?.try_into().ok()?,
             saves: plan["saves"].as_bool()?,
+            tables: if plan["links"].as_bool()? { EngineTables::Linked } else { EngineTables::Rewritten },
         })
     }
 }
@@ -92,6 +121,9 @@ impl EnginePlan {
 struct EmptyEngine {
     /// Whether it has yet to print [`APPLIED_LINE`].
     must_report: bool,
+    tables_mib: u64,
+    /// The engine's own name for the file that it links.
+    linked: Option<PathBuf>,
 }
 
 impl Engine for EmptyEngine {
@@ -104,11 +136,22 @@ impl Engine for EmptyEngine {
     }
 
     fn save(&mut self, directory: &Path) -> io::Result<()> {
-        std::fs::write(directory.join("tables"), "")
+        let path = directory.join(TABLES_FILE);
+        if let Some(linked) = self.linked.as_ref().filter(|linked| linked.exists()) {
+            return fs::hard_link(linked, path);
+        }
+        let mut file = File::create(path)?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().to_le_bytes();
+        let piece = if self.tables_mib > 0 { now.repeat((1 << 20) / now.len()) } else { Vec::new() };
+        (0..self.tables_mib).try_for_each(|_| file.write_all(&piece))
     }
 
-    fn load(&mut self, _: Option<&Path>) -> io::Result<()> {
-        Ok(())
+    fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
+        let Some(path) = directory.map(|directory| directory.join(TABLES_FILE)) else { return Ok(()) };
+        self.tables_mib = path.metadata()?.len() >> 20;
+        let Some(linked) = &self.linked else { return Ok(()) };
+        let _ = fs::remove_file(linked);
+        fs::hard_link(path, linked)
     }
 }
 
@@ -121,6 +164,7 @@ pub(crate) struct EmbeddedEngine {
 impl EmbeddedEngine {
     pub(crate) fn start(config: Config, plan: &EnginePlan) -> Result<EmbeddedEngine, CommandError> {
         let may_lead = plan.rounds > 0 || config.node_id() == LEADER;
+        let linked = (plan.tables == EngineTables::Linked).then(|| config.data_dir.with_extension(TABLES_FILE));
         let node = Node::start(config).map_err(CommandError::new)?;
         let mut options = node.takeover_options();
         options.streams = plan.streams;
@@ -128,7 +172,9 @@ impl EmbeddedEngine {
         options.may_lead = may_lead;
         options.first_leader = Some(LEADER);
         let takeover = Takeover::new(options).map_err(CommandError::new)?;
-        takeover.start(EmptyEngine { must_report: plan.rounds > 0 }).map_err(CommandError::new)?;
+        takeover
+            .start(EmptyEngine { must_report: plan.rounds > 0, tables_mib: 0, linked })
+            .map_err(CommandError::new)?;
         Ok(EmbeddedEngine { takeover, _node: node })
     }
 
@@ -138,7 +184,7 @@ impl EmbeddedEngine {
 
     /// Submits the plan's rounds, unless the epoch ends before.
     fn lead(&self, epoch: Epoch, plan: &EnginePlan) {
-        let record = payload(ROUND_BYTES);
+        let record = payload(plan.transaction_bytes as usize);
         for round in 0..plan.rounds {
             let mut last = Default::default();
             for at in 0..ROUND_TRANSACTIONS {
@@ -151,6 +197,9 @@ impl EmbeddedEngine {
             if round == 0 {
                 let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
                 print_line(&format!("{SAFE_LINE}{}", since_1970.as_nanos()));
+            }
+            if round + 1 == plan.rounds {
+                print_line(LAST_SAFE_LINE);
             }
         }
     }

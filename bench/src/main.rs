@@ -34,6 +34,7 @@ mod takeover;
 mod takeover_load;
 mod tasks;
 mod watermark;
+mod widths;
 
 use std::process::ExitCode;
 
@@ -77,6 +78,8 @@ enum Command {
     Flood(flood::Arguments),
     /// Commits while a follower that is far behind catches up
     CatchUp(catch_up::Arguments),
+    /// Time and memory of each command that moves data, at two sizes, beside cp and sync
+    Widths(widths::Arguments),
     /// Commits while the leader repairs lost blocks of its log
     Repair(repair::Arguments),
     /// Time from a killed or stopped leader to the next commit, beside another build
@@ -91,7 +94,7 @@ enum Command {
     Peers(peers::Arguments),
     /// Plimsoll and Apache Kafka in turn: latency and throughput of Kafka's own producer
     Kafka(peers::kafka::Arguments),
-    /// A node with an engine, for `commit --takeover` and `streams`
+    /// A node with an engine, for `commit --takeover`, `streams` and `widths`
     #[command(hide = true)]
     Node(engine_process::NodeArguments),
 }
@@ -121,6 +124,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
             | Command::Repair(_)
             | Command::Restart(_)
             | Command::Tasks(_)
+            | Command::Widths(_)
     ) {
         node_program::build().map_err(CommandError)?;
     }
@@ -143,6 +147,7 @@ fn run(command: Command) -> Result<CommandResult, CommandError> {
         Command::CatchUp(arguments) => catch_up::run(&arguments),
         Command::Instructions(arguments) => instructions::run(&arguments),
         Command::Open(arguments) => open::run(&arguments),
+        Command::Widths(arguments) => widths::run(&arguments),
         Command::Repair(arguments) => repair::run(&arguments),
         Command::Restart(arguments) => restart::run(&arguments),
         Command::Peers(arguments) => peers::run(&arguments).map(|()| CommandResult::Passed).map_err(CommandError),

@@ -122,7 +122,8 @@ fn start(arguments: &Arguments, plan: &EnginePlan, interrupt: &Interrupt) -> Res
 }
 
 fn resident_mib(arguments: &Arguments, streams: u32, interrupt: &Interrupt) -> Result<f64, CommandError> {
-    let plan = EnginePlan { streams, rounds: 1, used_streams: 1, owns_idle_streams: arguments.owned, saves: false };
+    let plan =
+        EnginePlan { rounds: 1, used_streams: 1, owns_idle_streams: arguments.owned, ..EnginePlan::following(streams) };
     let mut cluster = start(arguments, &plan, interrupt)?;
     std::thread::sleep(IDLE_TIME);
     check(&mut cluster, interrupt)?;

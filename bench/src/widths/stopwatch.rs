@@ -1,0 +1,142 @@
+//! Measures the time, the processor time and the peak memory of a step.
+#![allow(unsafe_code, reason = "no safe interface gives the peak memory of a process that has ended")]
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use plimsoll::local::Cluster;
+use plimsoll::local::program::{CommandError, Interrupt};
+use plimsoll::types::NodeId;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StepCost {
+    pub(super) name: &'static str,
+    pub(super) took: Duration,
+    /// The time of the command and of all nodes.
+    pub(super) processor: Duration,
+    /// The peak resident memory of the command, and of the largest node since its start.
+    pub(super) command_kib: u64,
+    pub(super) node_kib: u64,
+}
+
+pub(super) struct Stopwatch<'a> {
+    pub(super) interrupt: &'a Interrupt,
+    pub(super) costs: Vec<StepCost>,
+}
+
+impl<'a> Stopwatch<'a> {
+    pub(super) fn new(interrupt: &'a Interrupt) -> Stopwatch<'a> {
+        Stopwatch { interrupt, costs: Vec::new() }
+    }
+
+    /// Times `cp` and `sync`. The first copy only fills the kernel's caches.
+    pub(super) fn floor(&mut self, from: &Path, to: &Path) -> Result<(), CommandError> {
+        let mut costs = Vec::new();
+        for _ in 0..4 {
+            let mut copy = Command::new("sh");
+            copy.args(["-c", r#"cp --reflink=never "$0" "$1" && sync "$1""#]).args([from, to]);
+            rustix::fs::sync();
+            costs.push(run_to_end(&mut copy)?);
+            fs::remove_file(to).map_err(CommandError::context(to.display()))?;
+        }
+        costs[1..].sort_by_key(|cost| cost.took);
+        self.costs.push(StepCost { name: "cp and sync", ..costs[2] });
+        Ok(())
+    }
+
+    /// Times `plimsoll` with these arguments.
+    pub(super) fn command(
+        &mut self,
+        name: &'static str,
+        cluster: &mut Cluster,
+        arguments: &[&dyn AsRef<OsStr>],
+    ) -> Result<(), CommandError> {
+        self.step(name, cluster, |_| plimsoll(arguments))
+    }
+
+    /// Like [`Stopwatch::command`], with the configuration of node 1.
+    pub(super) fn configured(
+        &mut self,
+        name: &'static str,
+        cluster: &mut Cluster,
+        arguments: &[&dyn AsRef<OsStr>],
+    ) -> Result<(), CommandError> {
+        self.step(name, cluster, |cluster| configured(cluster, arguments))
+    }
+
+    /// Times any work beside a cluster. The work returns the cost of its command.
+    pub(super) fn step(
+        &mut self,
+        name: &'static str,
+        cluster: &mut Cluster,
+        work: impl FnOnce(&mut Cluster) -> Result<StepCost, CommandError>,
+    ) -> Result<(), CommandError> {
+        self.interrupt.check()?;
+        rustix::fs::sync();
+        let before = processor_of_nodes(cluster);
+        let begun = Instant::now();
+        let failed = |CommandError(what)| format!("{name}: {what}");
+        let cost = work(cluster).map_err(failed).map_err(|what| CommandError(what + &cluster.all_log_tails()))?;
+        let took = begun.elapsed();
+        let processor = cost.processor + processor_of_nodes(cluster).saturating_sub(before);
+        let node_kib = node_files(cluster, "status").filter_map(|status| peak_kib(&status)).max().unwrap_or(0);
+        self.costs.push(StepCost { name, took, processor, node_kib, ..cost });
+        Ok(())
+    }
+}
+
+/// Runs `plimsoll` with the configuration of node 1.
+pub(super) fn configured(cluster: &Cluster, arguments: &[&dyn AsRef<OsStr>]) -> Result<StepCost, CommandError> {
+    plimsoll(&[arguments, &[&"--config", &cluster.config_path(NodeId(1))]].concat())
+}
+
+fn plimsoll(arguments: &[&dyn AsRef<OsStr>]) -> Result<StepCost, CommandError> {
+    let own = std::env::current_exe().map_err(CommandError::context("finding this program"))?;
+    run_to_end(Command::new(own.with_file_name("plimsoll")).args(arguments))
+}
+
+/// Runs a command that must succeed, and discards its output.
+fn run_to_end(command: &mut Command) -> Result<StepCost, CommandError> {
+    let begun = Instant::now();
+    let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+    let mut child = spawned.map_err(CommandError::context(command.get_program().display()))?;
+    let mut errors = String::new();
+    child.stderr.take().expect("it is piped").read_to_string(&mut errors).map_err(CommandError::new)?;
+    let mut status = 0;
+    // SAFETY: zeros are a valid `rusage`, both pointers are valid for the call, and nobody else waits for the child.
+    let (waited, usage) = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        (libc::wait4(child.id().cast_signed(), &raw mut status, 0, &raw mut usage), usage)
+    };
+    if waited < 0 {
+        return Err(CommandError::new(io::Error::last_os_error()));
+    } else if status != 0 {
+        return Err(CommandError(format!("the command has failed: {errors}")));
+    }
+    let time = |time: libc::timeval| Duration::new(time.tv_sec as u64, 1000 * time.tv_usec as u32);
+    let processor = time(usage.ru_utime) + time(usage.ru_stime);
+    Ok(StepCost { took: begun.elapsed(), processor, command_kib: usage.ru_maxrss as u64, ..StepCost::default() })
+}
+
+/// Returns this file of each running node's directory in `/proc`.
+fn node_files(cluster: &Cluster, name: &str) -> impl Iterator<Item = String> {
+    let processes = cluster.ids().into_iter().filter_map(|id| cluster.pid(id));
+    processes.filter_map(move |pid| fs::read_to_string(format!("/proc/{pid}/{name}")).ok())
+}
+
+fn processor_of_nodes(cluster: &Cluster) -> Duration {
+    // The fields 14 and 15 count hundredths of a second. The name in field 2 may have spaces.
+    let ticks = |stat: String| -> u64 {
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+        fields.skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
+    };
+    Duration::from_millis(10 * node_files(cluster, "stat").map(ticks).sum::<u64>())
+}
+
+fn peak_kib(status: &str) -> Option<u64> {
+    status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse().ok()
+}
