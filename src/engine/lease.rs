@@ -145,7 +145,7 @@ impl Lease {
                 round: ledger.audit.round,
                 digest: ledger.audit.own,
                 address: ledger.address,
-                proof: ledger.proof.stage as u64,
+                proof: ledger.stated_stage() as u64,
                 has_marked: ledger.has_marked.into(),
                 is_source: ledger.can_save_for_peer().into(),
                 ..EngineCard::default()

@@ -107,6 +107,14 @@ impl SaveProof {
     }
 }
 
+impl Ledger {
+    /// Returns the stage that the other engines learn. They must not wait for an engine that needs their checkpoint.
+    pub(super) fn stated_stage(&self) -> ProofStage {
+        let needs_tables = self.audit.has_diverged() || self.open_resync().is_some();
+        if needs_tables && self.proof.stage.is_open() { ProofStage::Unable } else { self.proof.stage }
+    }
+}
+
 impl TrialTurns {
     pub(super) fn new(options: &LeadershipOptions) -> TrialTurns {
         TrialTurns {

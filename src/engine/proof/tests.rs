@@ -45,7 +45,7 @@ impl Engines {
     }
 
     fn renew(&mut self) -> Vec<Clearance> {
-        let stages = self.members.iter().map(|it| (it.turns.node, it.ledger.proof.stage));
+        let stages = self.members.iter().map(|it| (it.turns.node, it.ledger.stated_stage()));
         let proofs = ProofSurvey::new(stages, self.is_first);
         let mut engines = EngineSurvey::default();
         for member in &self.members {
@@ -100,6 +100,15 @@ fn follower_whose_load_hangs_leaves_an_urgent_trial_to_the_next() {
     assert_eq!(engines.run(3 * FOLLOWER_RENEWALS), None, "the leader saves nothing without a proof");
     engines.members[2].ledger.proof.on_loaded(true);
     assert_eq!(engines.renew(), [Save, Wait, Save]);
+}
+
+#[test]
+fn leader_waits_for_no_follower_that_is_halted_for_a_resync() {
+    let mut engines = Engines::new(&[EngineState::Leading, EngineState::Loading]);
+    engines.members[1].wish = SaveWish::default();
+    assert_eq!(engines.run(10), None);
+    engines.members[1].ledger.resync_order.number = 1;
+    assert_eq!(engines.run(10), Some(vec![Save, Wait]));
 }
 
 #[test]
