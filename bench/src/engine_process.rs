@@ -53,8 +53,10 @@ pub(crate) struct NodeArguments {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EnginePlan {
     pub(crate) streams: u32,
-    /// Rounds of 64 transactions that an engine submits in each epoch that it leads. With 0, only [`LEADER`] may lead.
+    /// Rounds of 64 transactions that an engine submits in each epoch that it leads.
     pub(crate) rounds: u64,
+    /// Whether other engines than [`LEADER`] may lead, although they have no rounds.
+    pub(crate) has_spares: bool,
     /// The number of streams over which a round is spread.
     pub(crate) used_streams: u32,
     /// Whether an engine owns the streams that no round uses.
@@ -80,6 +82,7 @@ impl EnginePlan {
         EnginePlan {
             streams,
             rounds: 0,
+            has_spares: false,
             used_streams: streams,
             owns_idle_streams: false,
             transaction_bytes: 64,
@@ -94,6 +97,7 @@ impl EnginePlan {
         let plan = json!({
             "streams": self.streams,
             "rounds": self.rounds,
+            "has_spares": self.has_spares,
             "used_streams": self.used_streams,
             "owns_idle_streams": self.owns_idle_streams,
             "transaction_bytes": self.transaction_bytes,
@@ -109,6 +113,7 @@ impl EnginePlan {
         Some(EnginePlan {
             streams: plan["streams"].as_u64()?.try_into().ok()?,
             rounds: plan["rounds"].as_u64()?,
+            has_spares: plan["has_spares"].as_bool()?,
             used_streams: plan["used_streams"].as_u64()?.try_into().ok()?,
             owns_idle_streams: plan["owns_idle_streams"].as_bool()?,
             transaction_bytes: plan["transaction_bytes"].as_u64()?.try_into().ok()?,
@@ -163,7 +168,7 @@ pub(crate) struct EmbeddedEngine {
 
 impl EmbeddedEngine {
     pub(crate) fn start(config: Config, plan: &EnginePlan) -> Result<EmbeddedEngine, CommandError> {
-        let may_lead = plan.rounds > 0 || config.node_id() == LEADER;
+        let may_lead = plan.rounds > 0 || plan.has_spares || config.node_id() == LEADER;
         let linked = (plan.tables == EngineTables::Linked).then(|| config.data_dir.with_extension(TABLES_FILE));
         let node = Node::start(config).map_err(CommandError::new)?;
         let mut options = node.takeover_options();

@@ -62,6 +62,22 @@ fn bench_commit_reports_latency_throughput_and_the_floor() {
 }
 
 #[test]
+fn widths_times_each_step_at_both_sizes_and_leaves_no_file() {
+    let _turn = turn();
+    let within = TempDir::new("widths");
+    let result = run(&["widths", "--json", "--mib", "1", "--rounds", "1", "--dir", &within.0.display().to_string()]);
+    let steps = result["steps"].as_array().unwrap();
+    for name in ["cp and sync", "members replace", "resync, rewritten", "read --transactions, 4 KiB"] {
+        let found: Vec<&Value> = steps.iter().filter(|step| step["step"] == name).collect();
+        assert!(found.iter().map(|step| &step["mib"]).eq([&1, &10]), "{name}: {result}");
+        assert!(
+            found.iter().all(|step| step["to_floor"].as_f64() > Some(0.0) && step["command_mib"].as_f64() > Some(0.0))
+        );
+    }
+    assert_eq!(std::fs::read_dir(&within.0).unwrap().count(), 0);
+}
+
+#[test]
 fn bench_commit_measures_a_takeover() {
     let _turn = turn();
     let within = TempDir::new("bench-takeover");

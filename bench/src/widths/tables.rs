@@ -28,7 +28,7 @@ fn create(round: &WidthRound<'_>, plan: &EnginePlan) -> Result<Cluster, CommandE
 /// Imports, saves, resyncs, backs up and restores a database: one that each checkpoint writes anew, and one whose file
 /// each checkpoint links.
 pub(super) fn checkpoints(round: &mut WidthRound<'_>) -> Result<(), CommandError> {
-    let plan = |tables| EnginePlan { saves: true, tables, ..EnginePlan::following(1) };
+    let plan = |tables| EnginePlan { saves: true, has_spares: true, tables, ..EnginePlan::following(1) };
     let mut rewriting = create(round, &plan(EngineTables::Rewritten))?;
     let mut restored = create(round, &plan(EngineTables::Rewritten))?;
     let mut linking = create(round, &plan(EngineTables::Linked))?;
@@ -61,7 +61,7 @@ pub(super) fn transactions(round: &mut WidthRound<'_>) -> Result<(), CommandErro
 /// Starts all nodes, and waits for their engines.
 fn start(cluster: &mut Cluster) -> Result<StepCost, CommandError> {
     cluster.start_all().map_err(CommandError::new)?;
-    configured(cluster, &[&"wait"])
+    configured(cluster, &[&"wait", &"--within=10min"])
 }
 
 fn await_last_round(cluster: &mut Cluster, interrupt: &Interrupt) -> Result<StepCost, CommandError> {
