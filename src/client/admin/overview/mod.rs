@@ -97,7 +97,22 @@ impl Overview {
     /// Requests the state of these shards, and the latencies, from all members. All nodes that do not answer cost one
     /// `deadline` together. If there is a problem, the nodes that answer are asked once more, a moment later.
     pub fn collect(client: &mut Client, shards: Range<u32>, deadline: Duration) -> Overview {
-        let mut overview = Overview {
+        let mut overview = Overview::without_answers(shards);
+        overview.ask(client, deadline);
+        let commits = overview.commits();
+        overview.judge(&commits);
+        // The nodes have answered at different times. An election, or entries in transit, then look like a problem.
+        if overview.verdict.worst_effect().is_some() {
+            std::thread::park_timeout(SECOND_LOOK_AFTER.saturating_sub(overview.taken_at.elapsed()));
+            overview.ask(client, deadline);
+            overview.judge(&commits);
+        }
+        overview.taken_at = Instant::now();
+        overview
+    }
+
+    fn without_answers(shards: Range<u32>) -> Overview {
+        Overview {
             taken_at: Instant::now(),
             nodes: Vec::new(),
             voters: BTreeMap::new(),
@@ -112,18 +127,7 @@ impl Overview {
             down: NodeSet::default(),
             verdict: Verdict::default(),
             unserved: Vec::new(),
-        };
-        overview.ask(client, deadline);
-        let commits = overview.commits();
-        overview.judge(&commits);
-        // The nodes have answered at different times. An election, or entries in transit, then look like a problem.
-        if overview.verdict.worst_effect().is_some() {
-            std::thread::park_timeout(SECOND_LOOK_AFTER.saturating_sub(overview.taken_at.elapsed()));
-            overview.ask(client, deadline);
-            overview.judge(&commits);
         }
-        overview.taken_at = Instant::now();
-        overview
     }
 
     /// Requests everything from all nodes that have not failed to answer, and replaces their earlier answers.

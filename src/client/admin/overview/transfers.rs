@@ -87,3 +87,40 @@ impl fmt::Display for NodeTransfer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::ClientError;
+    use crate::client::overview::{LaneLatencies, NodeOverview};
+    use crate::types::ShardId;
+    use crate::wire::client::HealthReport;
+
+    #[test]
+    fn each_lane_and_each_fetch_counts_once() {
+        let mut overview = Overview::without_answers(0..4);
+        let shards = || (0..4).map(ShardId);
+        for shard in shards() {
+            let progress = |left_ms| TransferProgress { kib_per_s: 10 << 10, left_ms };
+            let mut report = HealthReport { fetch: progress(600_000), ..HealthReport::default() };
+            report.catching_up = [NodeId(2), NodeId(3)].into_iter().collect();
+            report.catch_ups[..2].copy_from_slice(&[progress(1500 + 1000 * (shard.0 % 2)), progress(u32::MAX)]);
+            overview.reports.insert((NodeId(1), shard), report);
+        }
+        overview.nodes.push(NodeOverview {
+            node: NodeId(1),
+            shards: shards().map(|shard| (shard, Err(ClientError::NoSuchShard { shard, shards: 4 }))).collect(),
+            lanes: vec![LaneLatencies::new(); 2],
+            certificate_expires: false,
+        });
+        let lines: Vec<String> = overview.transfers().iter().map(ToString::to_string).collect();
+        assert_eq!(
+            lines,
+            [
+                "node 1 fetches a checkpoint at 10.0 MiB/s, and needs about 11 min more",
+                "node 2 catches up at 20.0 MiB/s, and needs about 3 s more",
+                "node 3 catches up at 20.0 MiB/s, and is not gaining",
+            ]
+        );
+    }
+}
