@@ -28,6 +28,7 @@ pub(super) fn long_records(round: &mut WidthRound<'_>) -> Result<(), CommandErro
     let backup = cluster.directory().join("backup");
     watch.configured("append, 64 KiB", cluster, &[&"append", &"--record-bytes=65536", &"--input", &round.input])?;
     watch.configured("read, 64 KiB", cluster, &[&"read", &"--output=raw"])?;
+    watch.configured("read --output hex, 64 KiB", cluster, &[&"read", &"--output=hex"])?;
     replace_disk(cluster, NodeId(3))?;
     watch.step("members replace", cluster, |cluster| {
         cluster.start(NodeId(3)).map_err(CommandError::new)?;

@@ -101,6 +101,8 @@ fn plimsoll(arguments: &[&dyn AsRef<OsStr>]) -> Result<StepCost, CommandError> {
 
 /// Runs a command that must succeed, and discards its output.
 fn run_to_end(command: &mut Command) -> Result<StepCost, CommandError> {
+    // A child begins with the peak memory of its parent.
+    fs::write("/proc/self/clear_refs", "5").map_err(CommandError::context("resetting the peak memory"))?;
     let begun = Instant::now();
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(CommandError::context(command.get_program().display()))?;

@@ -136,9 +136,7 @@ pub(crate) fn ask(question: &str) -> Result<bool, CommandError> {
 pub(crate) fn insert_bytes(object: &mut serde_json::Value, name: &str, bytes: &[u8]) {
     match str::from_utf8(bytes) {
         Ok(text) => object[name] = text.into(),
-        Err(_) => {
-            object[format!("{name}_hex")] = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>().into()
-        }
+        Err(_) => object[format!("{name}_hex")] = data_encoding::HEXLOWER.encode(bytes).into(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `plimsoll read`: writes the committed records of a shard to standard output.
 
+mod json;
 mod transactions;
 
 use std::io::{self, BufWriter, Write};
@@ -8,14 +9,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use data_encoding::HEXLOWER;
 use plimsoll::backup;
 use plimsoll::client::{Client, ClientError, ClientOptions, CommittedRecord, Reader};
 use plimsoll::types::{Index, NodeId, ShardId, Stamp};
-use serde_json::json;
 
+use self::json::JsonLine;
 use self::transactions::parse_history;
 pub(crate) use self::transactions::parse_stamp;
-use crate::common::{ClusterArgs, insert_bytes, print_error};
+use crate::common::{ClusterArgs, print_error};
 use plimsoll::local::program::{CommandError, CommandResult, Interrupt};
 
 /// Time in which a node that was not read must say how much it has.
@@ -261,13 +263,15 @@ fn write(out: &mut impl Write, output: OutputFormat, record: &CommittedRecord<'_
     match output {
         OutputFormat::Raw | OutputFormat::Lines => {}
         OutputFormat::Json => {
-            let (id, timestamp, epoch) = (record.id, record.timestamp.0, record.epoch.0);
-            let mut object = json!({ "index": id.index.0, "term": id.term.0, "timestamp": timestamp, "epoch": epoch });
-            if let Some(number) = record.number() {
-                object["number"] = number.into();
-            }
-            insert_bytes(&mut object, "payload", record.payload);
-            return writeln!(out, "{object}");
+            let line = JsonLine {
+                index: Some(record.id.index.0),
+                term: Some(record.id.term.0),
+                timestamp: record.timestamp.0,
+                epoch: record.epoch.0,
+                number: record.number(),
+                ..JsonLine::with(record.payload)
+            };
+            return line.write(out);
         }
         OutputFormat::Hex => {
             let (id, timestamp, epoch) = (record.id, record.timestamp, record.epoch);
@@ -280,9 +284,7 @@ fn write(out: &mut impl Write, output: OutputFormat, record: &CommittedRecord<'_
 /// Writes a payload in any format but JSON, which has it inside an object.
 fn write_payload(out: &mut impl Write, output: OutputFormat, payload: &[u8]) -> io::Result<()> {
     if matches!(output, OutputFormat::Hex) {
-        for byte in payload {
-            write!(out, "{byte:02x}")?;
-        }
+        out.write_all(HEXLOWER.encode(payload).as_bytes())?;
     } else {
         out.write_all(payload)?;
     }

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use plimsoll::client::{ClientOptions, SafeTransaction, TransactionReadError, TransactionReader};
 use plimsoll::local::program::{CommandError, Interrupt};
 use plimsoll::types::{Epoch, NodeId, Stamp, Timestamp};
-use serde_json::json;
 
+use super::json::JsonLine;
 use super::{Arguments, OutputFormat, write_payload};
-use crate::common::{insert_bytes, print_error};
+use crate::common::print_error;
 
 /// Time for which the command waits for the history. A cluster has none before its first election.
 const HISTORY_DEADLINE: Duration = Duration::from_secs(2);
@@ -130,12 +130,14 @@ pub(super) fn write(
     match output {
         OutputFormat::Raw | OutputFormat::Lines => {}
         OutputFormat::Json => {
-            let mut object = json!({ "stream": stream.0, "timestamp": timestamp.0, "epoch": epoch.0 });
-            if let Some(history) = history {
-                object["history"] = format!("{history:014x}").into();
-            }
-            insert_bytes(&mut object, "payload", bytes);
-            return writeln!(out, "{object}");
+            let line = JsonLine {
+                stream: Some(stream.0),
+                timestamp: timestamp.0,
+                epoch: epoch.0,
+                history: history.map(|history| format!("{history:014x}")),
+                ..JsonLine::with(bytes)
+            };
+            return line.write(out);
         }
         OutputFormat::Hex => write!(out, "{stream} {timestamp} {epoch} ")?,
     }
