@@ -221,17 +221,19 @@ mod tests {
         assert_eq!(run(2000, |_, _| 10 * USUAL).0, 1000);
     }
 
-    /// Returns the rate of work that has run at `real` for a second, and has then yielded again and again.
+    /// Returns the lowest rate of work that has run at `real` for a second, and has then yielded again and again.
     fn lowest_rate(mut pace: BulkPace, real: u64, needed: u64) -> u64 {
         let mut now = Time(1_000_000_000);
+        let mut lowest = u64::MAX;
         for piece in 0..real / PIECE_BYTES + 100 {
             pace.charge(now, PIECE_BYTES);
             now = pace.next_at().max(now.plus(Duration::from_secs(PIECE_BYTES) / real as u32));
             if piece >= real / PIECE_BYTES {
                 pace.give_way(now, needed);
+                lowest = lowest.min(pace.rate);
             }
         }
-        pace.rate / MIB
+        lowest / MIB
     }
 
     #[test]

@@ -131,7 +131,7 @@ fn slow_writes_slow_a_catch_up_unless_the_majority_needs_the_follower() {
         if is_needed {
             trio.isolate(1);
         }
-        trio.run_until(10 * TIMEOUT, |trio| received_bytes(trio) > 0);
+        trio.run_until(10 * TIMEOUT, |trio| received_bytes(trio) > 2 * MIB);
         times.push(trio.run_until(20 * TIMEOUT, |trio| {
             write_slowly(trio, turns, b"measured");
             received_bytes(trio) > 31 * MIB
