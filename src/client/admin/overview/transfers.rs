@@ -8,7 +8,7 @@ use super::Overview;
 use crate::types::NodeId;
 use crate::types::progress::TransferProgress;
 
-/// What a node receives.
+/// The content of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum TransferKind {
@@ -24,7 +24,7 @@ pub enum TransferKind {
 pub struct NodeTransfer {
     /// The node that receives it.
     pub node: NodeId,
-    /// What it receives.
+    /// The content.
     pub kind: TransferKind,
     /// The rate of the last seconds.
     pub bytes_per_s: u64,
