@@ -13,9 +13,9 @@ const RUNS_PPM: u32 = 250_000;
 const DRILLS_PPM: u32 = 400_000;
 
 /// The shard that catches up in the drill.
-const BULK_SHARD: ShardId = ShardId(1);
+pub(super) const BULK_SHARD: ShardId = ShardId(1);
 
-const RECORD_BYTES: u64 = 16 << 10;
+pub(super) const RECORD_BYTES: u64 = 16 << 10;
 
 /// The length of the drill's backlog, as heartbeats of the slowest possible link.
 const BACKLOG_HEARTBEATS: u64 = 40;
@@ -33,6 +33,8 @@ pub struct BandwidthPlan {
     pub queue_datagrams: u64,
     /// Whether the run begins with the drill.
     pub has_drill: bool,
+    /// Whether all links from a node share one port.
+    pub is_shared: bool,
 }
 
 /// The bottleneck of a directed link.
@@ -81,7 +83,7 @@ impl NarrowPort {
         Some(self.busy_until_ns)
     }
 
-    fn time_for(&self, len_bytes: u64) -> u64 {
+    pub(super) fn time_for(&self, len_bytes: u64) -> u64 {
         len_bytes * 1_000_000_000 / self.bytes_per_s
     }
 }
@@ -98,7 +100,8 @@ impl Plan {
         let is_suitable = is_plain && self.misconfigured.is_none() && self.nodes == 3 && self.is_fit_for_drills();
         let has_drill = is_suitable && random.chance(DRILLS_PPM);
         let heartbeat_bytes = if has_drill { random.between(192, 384) << 10 } else { random.between(2, 8) << 20 };
-        self.bandwidth = Some(BandwidthPlan { heartbeat_bytes, queue_datagrams: random.between(24, 96), has_drill });
+        let queue_datagrams = random.between(24, 96);
+        self.bandwidth = Some(BandwidthPlan { heartbeat_bytes, queue_datagrams, has_drill, is_shared: false });
         if has_drill {
             let drawn = DatagramPlan::draw(random, self.election_ns, false);
             let datagrams = DatagramPlan { bytes_max: 1472, path_bytes: 1472, window: 1024, ..drawn };
@@ -199,17 +202,17 @@ impl Simulator {
         is_done.then_some(()).ok_or(format!("a current shard commits nothing for {bound_ns} ns during a catch-up"))
     }
 
-    fn submit_bulk(&mut self, leader: usize, records: u64) {
+    pub(super) fn submit_bulk(&mut self, leader: usize, records: u64) {
         for _ in 0..records {
             self.clients.submit(&mut self.env.borrow_mut(), 0, leader, BULK_SHARD, RECORD_BYTES as usize, Acks::None);
         }
     }
 
-    fn view(&self, node: usize, shard: ShardId) -> ShardStatus {
+    pub(super) fn view(&self, node: usize, shard: ShardId) -> ShardStatus {
         self.lanes[node].as_ref().and_then(|lane| lane.status(shard)).expect("the drill has started the node")
     }
 
-    fn port(&self, from: usize, to: usize) -> NarrowPort {
+    pub(super) fn port(&self, from: usize, to: usize) -> NarrowPort {
         self.env.borrow().net.port(from, to).expect("the drill has narrow links").clone()
     }
 }

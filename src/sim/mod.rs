@@ -86,6 +86,8 @@ mod trace;
 mod writers;
 
 #[cfg(test)]
+mod pace_tests;
+#[cfg(test)]
 mod tests;
 
 use std::cell::RefCell;

@@ -210,8 +210,8 @@ impl Environment {
         if link.cut || random.chance(link.loss_ppm) {
             return true;
         }
-        // In a rack, all links from a node share one port.
-        let link = self.net.link(from, if plan.is_rack { from } else { to });
+        let is_shared = plan.is_rack || plan.bandwidth.is_some_and(|ports| ports.is_shared);
+        let link = self.net.link(from, if is_shared { from } else { to });
         let left_ns = link.port.as_mut().map_or(Some(self.now_ns), |port| port.offer(self.now_ns, bytes.len() as u64));
         let Some(left_ns) = left_ns else { return true };
         if !self.calm && random.chance(plan.net.corrupt_ppm) {
@@ -446,7 +446,11 @@ impl PeerTransport for FrameLink {
 
     fn queue_to(&mut self, to: NodeId, _is_urgent: bool) -> Option<LinkQueue> {
         let env = self.env.borrow();
-        let bytes = env.net.port(self.node, node_index(to)).map_or(0, |port| port.queued_bytes(env.now_ns));
+        let is_shared = env.plan.bandwidth.is_some_and(|ports| ports.is_shared);
+        let bytes = env
+            .net
+            .port(self.node, if is_shared { self.node } else { node_index(to) })
+            .map_or(0, |port| port.queued_bytes(env.now_ns));
         Some(LinkQueue { bytes, ..LinkQueue::default() })
     }
 

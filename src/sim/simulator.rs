@@ -65,9 +65,17 @@ const PENDING_REQUESTS_MAX: usize = 4096;
 
 const POOL_CHUNKS: usize = log::POOL_CHUNKS_MIN + 2;
 
+/// Runs with narrow links have a node's default pool, with which a catch-up reads ahead.
+const ROOMY_POOL_CHUNKS: usize = 16;
+
 thread_local! {
     /// Buffer pools of earlier runs. Zeroing new memory takes longer than many a run.
     static POOLS: RefCell<Vec<BufferPool>> = const { RefCell::new(Vec::new()) };
+}
+
+fn take_pool(chunks: usize) -> BufferPool {
+    let used = POOLS.with_borrow_mut(|pools| pools.extract_if(.., |pool| pool.chunk_count() == chunks).next());
+    used.unwrap_or_else(|| BufferPool::new(chunks))
 }
 
 pub(super) struct Simulator {
@@ -104,12 +112,8 @@ impl Simulator {
         if !plan.has_growth_drill() && plan.founder().is_none() {
             env.schedule_damage_and_changes();
         }
-        let pools = POOLS.with_borrow_mut(|pools| {
-            while pools.len() < plan.nodes {
-                pools.push(BufferPool::new(POOL_CHUNKS));
-            }
-            pools.drain(..plan.nodes).collect()
-        });
+        let chunks = if plan.bandwidth.is_some() { ROOMY_POOL_CHUNKS } else { POOL_CHUNKS };
+        let pools = (0..plan.nodes).map(|_| take_pool(chunks)).collect();
         let lanes = plan.start_ns.iter().map(|_| None).collect();
         let watermark_tables = vec![None; plan.nodes];
         let env = Rc::new(RefCell::new(env));

@@ -33,6 +33,10 @@ const DOUBLING_BYTES: u64 = 32 << 20;
 /// The time over which the real rate is measured, and which a lower rate gets to take effect.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
 
+/// Slow work moves short pieces, unless it would need more of them than this.
+const PIECES_A_SECOND: u64 = 4000;
+const PIECE_BYTES_MIN: u64 = 16 << 10;
+
 /// Work that has rested for this long begins anew.
 const REST_TIME: Duration = Duration::from_secs(10);
 
@@ -124,6 +128,11 @@ impl BulkPace {
     /// Returns the time from which the rate allows more bytes.
     pub(crate) fn next_at(&self) -> Time {
         self.next_at
+    }
+
+    /// Returns the bytes that the work should move at once. A commit may have to wait for them.
+    pub(crate) fn piece_bytes(&self) -> u64 {
+        (self.rate / PIECES_A_SECOND).max(PIECE_BYTES_MIN)
     }
 
     /// Notes bytes that were moved.

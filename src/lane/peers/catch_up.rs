@@ -122,7 +122,8 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
         Ok(round) => round,
         Err(at) => return at.min(later),
     };
-    let Some(offset) = start_of_round(shards, cx, slot, survey.oldest, round_bytes) else {
+    let read_bytes = 2 * round_bytes.max(ROUND_BYTES);
+    let Some(offset) = start_of_round(shards, cx, slot, survey.oldest, read_bytes) else {
         return if cx.log.entries().oldest_read().is_some() { later } else { cx.now.plus(READ_RETRY) };
     };
     let window = cx.outbox.window(cx.catch_ups.peers[slot].id);
@@ -130,10 +131,15 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
         return later;
     }
     let sent_bytes = send_round(shards, cx, slot, offset + round_bytes);
+    // Sweeps have one cursor, which several peers would move back and forth.
+    if cx.catch_ups.lagging.len() == 1 {
+        let Queued { position, index, .. } = survey.oldest;
+        cx.log.fetcher().sweep_ahead(shards[position].id, index, offset, read_bytes);
+    }
     cx.catch_ups.peers[slot].meter.note(cx.now, sent_bytes, left_bytes.saturating_sub(sent_bytes));
     if cause == RoundCause::Pace {
         // A round with few entries may have needed a whole read.
-        cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(ROUND_BYTES / 2));
+        cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(round_bytes / 2));
     } else {
         let peer = &mut cx.catch_ups.peers[slot];
         peer.owed_bytes = peer.owed_bytes.saturating_sub(sent_bytes);
@@ -160,7 +166,7 @@ fn choose_round<P: Platform>(cx: &Context<P>, slot: usize, survey: &Survey) -> R
     } else if catch_up.is_idle(cx.now, cx.options.election_timeout) {
         Ok((RoundCause::Hurry, ROUND_BYTES_MAX))
     } else if cx.now >= catch_up.pace.next_at() {
-        Ok((RoundCause::Pace, ROUND_BYTES))
+        Ok((RoundCause::Pace, catch_up.pace.piece_bytes().min(ROUND_BYTES)))
     } else {
         Err(catch_up.pace.next_at())
     }
@@ -172,7 +178,7 @@ fn start_of_round<P: Platform>(
     cx: &mut Context<P>,
     slot: usize,
     oldest: Queued,
-    round_bytes: u64,
+    read_bytes: u64,
 ) -> Option<u64> {
     let CatchUps { peers, queue, .. } = &mut cx.catch_ups;
     let peer = &mut peers[slot];
@@ -184,7 +190,7 @@ fn start_of_round<P: Platform>(
     {
         return Some(first.offset);
     }
-    if cx.log.fetcher().sweep_from(shards[oldest.position].id, oldest.index, 2 * round_bytes as usize) {
+    if cx.log.fetcher().sweep_from(shards[oldest.position].id, oldest.index, read_bytes as usize) {
         peer.read_for = Some((oldest.position, oldest.index));
     }
     None

@@ -8,7 +8,10 @@ const MIB: usize = 1 << 20;
 
 /// Writes this much to the first `busy` shards in turn while node 2 is away.
 fn with_backlog(shards: u32, busy: u32, record_bytes: usize, lacking_bytes: usize) -> Trio {
-    let mut trio = Trio::new(shards);
+    add_backlog(Trio::new(shards), busy, record_bytes, lacking_bytes)
+}
+
+fn add_backlog(mut trio: Trio, busy: u32, record_bytes: usize, lacking_bytes: usize) -> Trio {
     trio.isolate(2);
     for number in 0..(lacking_bytes / record_bytes) as u32 {
         trio.submit(number % busy, &vec![number as u8; record_bytes]);
@@ -45,8 +48,11 @@ fn write_slowly(trio: &mut Trio, turns: usize, payload: &[u8]) {
 
 #[test]
 fn one_read_serves_all_shards() {
-    for (record_bytes, is_needed) in [(8192, false), (8192, true), (600_000, false)] {
-        let mut trio = with_backlog(8, 8, record_bytes, 12 * MIB);
+    let cases = [(8192, false), (8192, true), (600_000, false)];
+    for (open, (record_bytes, is_needed)) in
+        [Trio::new, Trio::roomy].into_iter().flat_map(|it| cases.map(|case| (it, case)))
+    {
+        let mut trio = add_backlog(open(8), 8, record_bytes, 12 * MIB);
         trio.cuts.clear();
         if is_needed {
             trio.isolate(1);
@@ -56,6 +62,25 @@ fn one_read_serves_all_shards() {
         assert!((11 * MIB..13 * MIB).contains(&sent), "{sent} bytes sent in records of {record_bytes}");
         assert!((sent..sent * 13 / 10).contains(&read), "{read} bytes read for {sent} in records of {record_bytes}");
         assert!(trio.arrivals.iter().all(|frame| frame.len_bytes <= MIB + record_bytes + 4096));
+    }
+}
+
+#[test]
+fn slow_disk_has_several_reads_in_flight_which_may_end_in_any_order() {
+    for is_reversed in [false, true] {
+        let mut trio = add_backlog(Trio::roomy(4), 4, 20_000, 24 * MIB);
+        trio.cuts.clear();
+        let mut turns = 0;
+        trio.run_until(10 * TIMEOUT, |trio| {
+            turns += 1;
+            let disk = trio.lanes[0].context.log.disk_mut();
+            disk.reads_at_once = turns % 8 == 0;
+            if is_reversed && disk.reads_at_once {
+                disk.reads.make_contiguous().reverse();
+            }
+            trio.lag(2) == 0
+        });
+        assert_eq!(trio.most_reads, 2);
     }
 }
 

@@ -80,6 +80,8 @@ pub(super) struct Trio {
     pub(super) arrivals: Vec<Arrival>,
     /// Bytes that node 0 has read from its disk.
     pub(super) read_bytes: usize,
+    /// The most reads that node 0 has had in flight.
+    pub(super) most_reads: usize,
 }
 
 fn id(node: usize) -> NodeId {
@@ -98,11 +100,25 @@ impl Trio {
         segment_bytes: u64,
         prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
     ) -> Trio {
+        Trio::with_memory(shards, (segment_bytes, log::POOL_CHUNKS_MIN), prepare)
+    }
+
+    /// Returns lanes with as many buffers as a node has by default.
+    pub(super) fn roomy(shards: u32) -> Trio {
+        Trio::with_memory(shards, (SEGMENT_BYTES, 16), |_, _| log::ClosingMark::default()).led_by_first()
+    }
+
+    fn with_memory(
+        shards: u32,
+        (segment_bytes, chunks): (u64, usize),
+        prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
+    ) -> Trio {
         let clients = MockClientTransport::default();
         let clock = MockClock::default();
         clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
         let transports = [clients.clone(), MockClientTransport::default(), MockClientTransport::default()];
-        let open_empty = |(node, it)| open((node, MemDisk::new(512, segment_bytes)), shards, &prepare, it, &clock);
+        let open_empty =
+            |(node, it)| open((node, MemDisk::new(512, segment_bytes), chunks), shards, &prepare, it, &clock);
         let lanes = (0..3).zip(transports).map(open_empty).collect();
         let step = Duration::from_millis(1);
         Trio {
@@ -115,6 +131,7 @@ impl Trio {
             drops_entries_of: None,
             arrivals: Vec::new(),
             read_bytes: 0,
+            most_reads: 0,
         }
     }
 
@@ -156,7 +173,7 @@ impl Trio {
         let prepare = |_, _: &mut FixedHost| log::ClosingMark::default();
         let clients = if node == 0 { self.clients.clone() } else { MockClientTransport::default() };
         clients.0.borrow_mut().inbox.push_back(MockEvent::Opened(ALICE));
-        self.lanes[node] = open((node, disk), self.shards, prepare, clients, &self.clock);
+        self.lanes[node] = open((node, disk, log::POOL_CHUNKS_MIN), self.shards, prepare, clients, &self.clock);
         for peer in (0..3).filter(|peer| *peer != node) {
             self.lanes[peer].link_mut().connecting.push(id(node));
         }
@@ -184,7 +201,9 @@ impl Trio {
                 }
             }
         }
-        self.read_bytes += self.lanes[0].context.log.disk().reads.iter().map(|read| read.len_bytes).sum::<usize>();
+        let disk = self.lanes[0].context.log.disk();
+        self.most_reads = self.most_reads.max(disk.reads.len());
+        self.read_bytes += disk.reads.iter().map(|read| read.len_bytes).sum::<usize>();
     }
 
     /// Returns the frame without the appends that are lost, or `None` if nothing remains.
@@ -251,7 +270,7 @@ impl Trio {
 }
 
 fn open(
-    (node, disk): (usize, MemDisk),
+    (node, disk, chunks): (usize, MemDisk, usize),
     shards: u32,
     prepare: impl Fn(usize, &mut FixedHost) -> log::ClosingMark,
     clients: MockClientTransport,
@@ -262,7 +281,7 @@ fn open(
     let peers: Vec<NodeId> = (0..3).filter(|other| *other != node).map(id).collect();
     let log_options = log::LogOptions { node: id(node), ..log_options(shards, 64) };
     let journal = disk.journal.clone();
-    let mut log = Log::open_as(disk, BufferPool::new(log::POOL_CHUNKS_MIN), log_options, true, closed).unwrap();
+    let mut log = Log::open_as(disk, BufferPool::new(chunks), log_options, true, closed).unwrap();
     if !journal.is_empty() {
         log.0.open_journal([&journal; 2], &mut log.1).unwrap();
     }

@@ -129,6 +129,17 @@ impl<'a, D: Disk> EntryFetcher<'a, D> {
         self.reader.last_token() != token
     }
 
+    /// Continues the sweeps with a read of about `wanted_bytes`, unless two such reads after `offset` are in memory or
+    /// in flight. The shard's entry at `index` lies at that offset.
+    pub(crate) fn sweep_ahead(&mut self, shard: ShardId, index: Index, offset: u64, wanted_bytes: u64) {
+        if !self.writer.has_failed() {
+            let position = self.shards.position_of(shard);
+            let entry = (position, &self.shards.logs[position], index);
+            let offsets = offset..offset + 2 * wanted_bytes;
+            self.reader.sweep_ahead(self.disk, self.writer, entry, offsets, wanted_bytes as usize);
+        }
+    }
+
     /// Reads the shard's last whole record that is not released, or its first part. Blocks, so call it only before the
     /// first append. Returns `None` if there is no such record.
     #[cfg(feature = "node")]

@@ -19,6 +19,9 @@ use crate::log::shards::{ShardLog, Shards};
 use crate::log::write::batch_writer::BatchWriter;
 use crate::types::{EntryId, Index, Term};
 
+/// The fewest chunks with which sweeps read ahead.
+const READ_AHEAD_CHUNKS_MIN: usize = 4;
+
 /// Read in flight of a region of the log, for one shard.
 #[derive(Debug)]
 struct InFlightRead {
@@ -269,13 +272,42 @@ impl EntryReader {
         let is_elsewhere = extent.is_rewritten || extent.is_lost() || log.patches.find(id).is_some();
         if is_elsewhere || self.sweeps.has_missed(shard, id) {
             self.start(disk, writer.pool(), shard, log, index);
-        } else if !self.sweeps.is_reading() && self.may_start(shard) {
-            let sweep @ SweepRead { begin, len_bytes, .. } = self.sweeps.plan(writer, shard, id, extent, wanted_bytes);
-            let token = self.next_token;
-            let read = InFlightRead { token, shard, index, begin, len_bytes, disk_extents: Vec::new(), hole: None };
-            if self.start_read(disk, writer.pool(), read) {
-                self.sweeps.started(token, sweep);
-            }
+        } else if !self.sweeps.must_wait(self.sweeps.place_before(shard, index, extent)) && self.may_start(shard) {
+            let sweep = self.sweeps.plan(writer, shard, id, extent, wanted_bytes);
+            self.start_sweep(disk, writer, (shard, index), sweep);
+        }
+    }
+
+    /// Starts the read that follows the last sweep, if it begins at one of these offsets of the log. It stays in the
+    /// segment of this entry, which the log therefore still has.
+    pub(super) fn sweep_ahead(
+        &mut self,
+        disk: &mut impl Disk,
+        writer: &BatchWriter,
+        (shard, log, index): (usize, &ShardLog, Index),
+        offsets: Range<u64>,
+        wanted_bytes: usize,
+    ) {
+        let Some(extent) = log.on_disk_from(index).first() else { return };
+        // It must evict no region that is still to be sent, and delay no read that somebody waits for.
+        let has_room = self.chunks_max >= READ_AHEAD_CHUNKS_MIN && self.in_flight.len() < self.chunks_max / 2;
+        if has_room
+            && !self.has_rejected
+            && let Some(sweep) = self.sweeps.plan_ahead(writer, offsets, wanted_bytes)
+            && sweep.begin.segment == extent.place.segment
+            && self.may_start(shard)
+        {
+            self.start_sweep(disk, writer, (shard, index), sweep);
+        }
+    }
+
+    fn start_sweep(&mut self, disk: &mut impl Disk, writer: &BatchWriter, entry: (usize, Index), sweep: SweepRead) {
+        let (shard, index) = entry;
+        let SweepRead { begin, len_bytes, .. } = sweep;
+        let token = self.next_token;
+        let read = InFlightRead { token, shard, index, begin, len_bytes, disk_extents: Vec::new(), hole: None };
+        if self.start_read(disk, writer.pool(), read) {
+            self.sweeps.started(token, sweep);
         }
     }
 

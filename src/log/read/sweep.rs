@@ -3,9 +3,13 @@
 //! A sweep finds the entries of every shard in its region. The next sweep continues at the first record that was cut
 //! off, although the disk extents of most shards begin earlier. A sweep reports no damage: it ends there, and the read
 //! for a single shard takes over. That read also fetches rewritten entries, which are out of order.
+//!
+//! A sweep may also *read ahead*, before the last one has ended. It then overlaps that sweep, and counts only if the
+//! record that was cut off begins in its region.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use crate::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES, NODE_ID_MAX, RECORD_HEADER_BYTES};
 use crate::log::format::batch::{BLOCK_BYTES_MIN, BatchHeader, HEADER_BYTES};
@@ -20,6 +24,9 @@ use crate::types::{EntryId, Index, ShardId};
 
 /// Room for the padding of a batch and the headers that follow it.
 const SLACK_BYTES: usize = 2 * BLOCK_BYTES_MAX;
+
+/// The shortest read ahead, as a multiple of the bytes that it may repeat.
+const OVERLAPS_MIN: usize = 4;
 
 /// Number of missed entries that are remembered. Each lagging peer waits for one.
 const MISSED_MAX: usize = NODE_ID_MAX as usize;
@@ -41,15 +48,16 @@ struct SweepCursor {
 pub(super) struct SweepRead {
     pub(super) begin: LogPosition,
     pub(super) len_bytes: usize,
-    start: SweepCursor,
+    /// `None` if the sweep reads ahead.
+    start: Option<SweepCursor>,
     /// The entry that must be in the region, and its shard. `None` if the sweep continues an earlier sweep.
     expected: Option<(usize, EntryId)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
-    /// The read in flight, and its token.
-    in_flight: Option<(u64, SweepRead)>,
+    /// The reads in flight in the order of the log, each with its token.
+    in_flight: Vec<(u64, SweepRead)>,
     /// Where the last sweep has ended.
     cursor: Option<SweepCursor>,
     /// The first index after the cursor, for each shard that the sweeps have met.
@@ -74,8 +82,10 @@ impl Sweeps {
         self.missed.contains(&(shard, id))
     }
 
-    pub(super) fn is_reading(&self) -> bool {
-        self.in_flight.is_some()
+    /// Returns whether a sweep from this place on must wait for a sweep in flight.
+    pub(super) fn must_wait(&self, place: LogPosition) -> bool {
+        let has_place = |read: &SweepRead| (read.begin..read.begin.plus(read.len_bytes)).contains(&place);
+        self.in_flight.iter().any(|(_, read)| read.start.is_some() || has_place(read))
     }
 
     /// Returns the read of about `wanted_bytes` from an entry of this disk extent on.
@@ -96,19 +106,31 @@ impl Sweeps {
             Some(_) => wanted_bytes,
             None => wanted_bytes.max(extent.len_bytes as usize),
         };
-        // Later batches may still be in flight.
-        let &WriteHead { next, segment_bytes, block, .. } = writer.head();
-        let in_memory = writer.recent().oldest_place().unwrap_or(next);
-        let is_last = in_memory.segment == start.place.segment;
-        let limit = if is_last { in_memory.offset as usize } else { segment_bytes as usize };
-        let begin = LogPosition { offset: start.place.offset - start.place.offset % block as u32, ..start.place };
-        let end = (start.place.offset as usize + reach_bytes + SLACK_BYTES).min(limit);
-        let len_bytes = (end.next_multiple_of(block) - begin.offset as usize).min(CHUNK_BYTES);
-        SweepRead { begin, len_bytes, start, expected: continued.is_none().then_some((shard, id)) }
+        let (begin, len_bytes) = region(writer, start.place, reach_bytes);
+        SweepRead { begin, len_bytes, start: Some(start), expected: continued.is_none().then_some((shard, id)) }
+    }
+
+    /// Returns the read of about `wanted_bytes` that follows the last sweep, if it begins at one of these offsets.
+    pub(super) fn plan_ahead(
+        &self,
+        writer: &BatchWriter,
+        offsets: Range<u64>,
+        wanted_bytes: usize,
+    ) -> Option<SweepRead> {
+        let cursor = self.cursor?;
+        // The record that will be cut off is probably as long as the last one.
+        let overlap_bytes = cursor.next_bytes + SLACK_BYTES;
+        let place = match self.in_flight.last() {
+            None => cursor.place,
+            Some((_, last)) => last.begin.plus(last.len_bytes.checked_sub(overlap_bytes)?),
+        };
+        let (begin, len_bytes) = region(writer, place, wanted_bytes);
+        let is_useful = offsets.contains(&writer.offset_at(place)) && len_bytes > OVERLAPS_MIN * overlap_bytes;
+        is_useful.then_some(SweepRead { begin, len_bytes, start: None, expected: None })
     }
 
     pub(super) fn started(&mut self, token: u64, read: SweepRead) {
-        assert!(self.in_flight.replace((token, read)).is_none(), "one sweep runs at a time");
+        self.in_flight.push((token, read));
     }
 
     /// Returns the entries of a finished read by the position of their shard, if that read is a sweep.
@@ -119,7 +141,12 @@ impl Sweeps {
         identity: &LogIdentity,
         shards: &Shards,
     ) -> Option<BTreeMap<usize, Vec<MemoryExtent>>> {
-        let (_, SweepRead { begin, start, expected, .. }) = self.in_flight.take_if(|(own, _)| *own == token)?;
+        let position = self.in_flight.iter().position(|(own, _)| *own == token)?;
+        let (_, SweepRead { begin, start, expected, .. }) = self.in_flight.remove(position);
+        let places = begin..begin.plus(bytes.len());
+        let Some(start) = start.or(self.cursor.filter(|cursor| places.contains(&cursor.place))) else {
+            return Some(BTreeMap::new());
+        };
         let mut walk = Walk { region: ReadRegion { begin, bytes }, shards, found: BTreeMap::new() };
         let end = walk.run(identity, start);
         let end = end.filter(|end| end.place > start.place || end.next_bytes > start.next_bytes);
@@ -140,6 +167,17 @@ impl Sweeps {
         }
         Some(walk.found)
     }
+}
+
+/// Returns the blocks with `reach_bytes` from a place on, as far as its segment has them only on the disk.
+fn region(writer: &BatchWriter, place: LogPosition, reach_bytes: usize) -> (LogPosition, usize) {
+    // Later batches may still be in flight.
+    let &WriteHead { next, segment_bytes, block, .. } = writer.head();
+    let in_memory = writer.recent().oldest_place().unwrap_or(next);
+    let limit = if in_memory.segment == place.segment { in_memory.offset as usize } else { segment_bytes as usize };
+    let begin = LogPosition { offset: place.offset - place.offset % block as u32, ..place };
+    let end = (place.offset as usize + reach_bytes + SLACK_BYTES).min(limit);
+    (begin, end.next_multiple_of(block).saturating_sub(begin.offset as usize).min(CHUNK_BYTES))
 }
 
 /// One pass over the records of a region.

@@ -43,6 +43,8 @@ pub(crate) struct MemDisk {
     events: VecDeque<DiskEvent>,
     /// Whether a poll finishes all writes.
     pub(crate) eager: bool,
+    /// Whether a poll finishes all reads.
+    pub(crate) reads_at_once: bool,
     /// Whether a poll creates the requested segments.
     pub(crate) prepares: bool,
     /// Whether the log has reported that records wait for a segment.
@@ -80,6 +82,7 @@ impl MemDisk {
             preparing: VecDeque::new(),
             events: VecDeque::new(),
             eager: true,
+            reads_at_once: true,
             prepares: true,
             is_hurried: false.into(),
             no_space: false,
@@ -237,7 +240,9 @@ impl Disk for MemDisk {
         while self.eager && !self.writes.is_empty() {
             self.finish(0);
         }
-        while let Some(DiskRead { token, segment, offset, len_bytes, mut into }) = self.reads.pop_front() {
+        while self.reads_at_once
+            && let Some(DiskRead { token, segment, offset, len_bytes, mut into }) = self.reads.pop_front()
+        {
             let at = offset as usize;
             into.spare_mut(0..len_bytes).copy_from_slice(&self.image.0[&segment.0][at..at + len_bytes]);
             self.events.push_back(DiskEvent::Read { token, chunk: into });
