@@ -21,6 +21,7 @@
 #include <rte_log.h>
 #include <rte_mbuf.h>
 #include <rte_ring.h>
+#include <rte_timer.h>
 
 struct plimsoll_port_info {
     char driver[32];
@@ -153,6 +154,22 @@ int plimsoll_dpdk_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, i
     conf.txmode.mq_mode = RTE_ETH_MQ_TX_NONE;
     conf.txmode.offloads = tx_checksums ? TX_CHECKSUMS : 0;
     return rte_eth_dev_configure(port, queues, queues, &conf);
+}
+
+void plimsoll_dpdk_run_timers(void)
+{
+    if (rte_lcore_id() != LCORE_ID_ANY)
+        (void)rte_timer_manage();
+}
+
+int plimsoll_dpdk_port_keep_address(uint16_t port, const uint8_t *mac)
+{
+    struct rte_ether_addr found;
+    int ret = rte_eth_macaddr_get(port, &found);
+    if (ret != 0 || memcmp(found.addr_bytes, mac, RTE_ETHER_ADDR_LEN) == 0)
+        return ret;
+    memcpy(found.addr_bytes, mac, RTE_ETHER_ADDR_LEN);
+    return rte_eth_dev_default_mac_addr_set(port, &found);
 }
 
 static int on_reset(uint16_t port, enum rte_eth_event_type event, void *sink, void *result)

@@ -119,6 +119,10 @@ functions! {
     pub fn rte_eth_dev_start(port: u16) -> c_int;
     /// Stops a port. No thread may be in one of its bursts.
     pub fn rte_eth_dev_stop(port: u16) -> c_int;
+    /// Runs the due timers that drivers have set on this thread. The driver ena detects a failed card in this way.
+    pub fn plimsoll_dpdk_run_timers();
+    /// Gives a port this Ethernet address of six bytes, unless the port has it.
+    pub fn plimsoll_dpdk_port_keep_address(port: u16, mac: *const u8) -> c_int;
     /// Resets a port, which must then be configured again.
     pub fn rte_eth_dev_reset(port: u16) -> c_int;
     /// Sets the MTU of a configured port. A port that shares its interface with the kernel also sets the kernel's.

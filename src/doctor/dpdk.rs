@@ -173,6 +173,8 @@ mod tests {
         expect_port(&fake, CARD, Rating::Ok, "vfio-pci", "");
         fake.put(&format!("{DEVICE}/device"), "0x1592\n");
         expect_port(&fake, CARD, Rating::Missing, "ice.pkg", "volume");
+        fake.put("lib/firmware/intel/ice/ddp/ice.pkg.xz", "");
+        expect_port(&fake, CARD, Rating::Missing, "ice.pkg", "decompress");
         fake.put("lib/firmware/intel/ice/ddp/ice.pkg", "");
         expect_port(&fake, CARD, Rating::Ok, "vfio-pci", "");
     }

@@ -1,6 +1,7 @@
 //! Reads from sysfs whether DPDK can drive a PCI card. The link's errors and `plimsoll doctor` give the same advice.
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use rustix::fs::{Access, access};
@@ -26,6 +27,20 @@ pub(crate) struct CardProblem {
 
 const VENDOR_INTEL: &str = "0x8086";
 
+/// The device ids of Intel's Ethernet 800 series. The id 0x1889 is that of the virtual functions.
+const ICE_MODELS: [RangeInclusive<u16>; 10] = [
+    0x0dbd..=0x0dbd,
+    0x0dcd..=0x0dcd,
+    0x124c..=0x124f,
+    0x12d1..=0x12de,
+    0x151d..=0x151d,
+    0x1591..=0x1593,
+    0x1599..=0x159b,
+    0x1888..=0x1888,
+    0x188a..=0x189a,
+    0x579c..=0x579f,
+];
+
 /// The directories in which DPDK's driver ice looks for the package of its cards.
 const ICE_DIRECTORIES: [&str; 2] = ["lib/firmware/updates/intel/ice/ddp", "lib/firmware/intel/ice/ddp"];
 
@@ -46,16 +61,19 @@ pub(crate) fn family(root: &Path, address: &str) -> Option<CardFamily> {
     }
     let read = |name| fs::read_to_string(device.join(name)).ok();
     let model = u16::from_str_radix(read("device")?.trim().strip_prefix("0x")?, 16).ok()?;
-    let is_ice = matches!(
-        model,
-        0x124c..=0x124f | 0x12d1..=0x12de | 0x151d | 0x1591..=0x1593 | 0x1599..=0x159b | 0x188a..=0x189a | 0x579c..=0x579f
-    );
+    let is_ice = ICE_MODELS.iter().any(|models| models.contains(&model));
     (is_ice && read("vendor")?.trim() == VENDOR_INTEL).then_some(CardFamily::Ice)
 }
 
+/// The driver opens `ice.pkg`, or a package that is named after the card's serial number. It may not decompress one.
 fn has_ice_package(root: &Path) -> bool {
+    let is_serial = |text: &str| text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    let is_package = |name: &str| {
+        let serial = name.strip_prefix("ice-").and_then(|rest| rest.strip_suffix(".pkg"));
+        name == "ice.pkg" || serial.is_some_and(is_serial)
+    };
     let mut files = ICE_DIRECTORIES.iter().flat_map(|directory| fs::read_dir(root.join(directory))).flatten().flatten();
-    files.any(|file| file.file_name().to_string_lossy().contains(".pkg"))
+    files.any(|file| is_package(&file.file_name().to_string_lossy()) && file.path().is_file())
 }
 
 /// Returns the full PCI address if `name` is one, such as `0000:01:00.0` or `01:00.0`.
@@ -99,7 +117,8 @@ pub(crate) fn check_card(root: &Path, address: &str, has_huge_pages: bool) -> Re
         return problem(&format!("is bound to {driver}"), &advice);
     }
     if family(root, address) == Some(CardFamily::Ice) && !has_ice_package(root) {
-        let advice = "apt-get install firmware-misc-nonfree; give a container that directory as a volume";
+        let advice = "apt-get install firmware-misc-nonfree, or decompress the ice.pkg.xz or ice.pkg.zst there; give \
+                      a container that directory as a volume";
         return problem("needs ice.pkg, which is not in /lib/firmware/intel/ice/ddp", advice);
     }
     // Without an IOMMU, vfio-pci gives the group's file another name.

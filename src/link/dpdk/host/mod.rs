@@ -509,6 +509,8 @@ pub(super) fn monitor_links(jobs: &Receiver<ControlJob>) {
         if let Ok(job) = jobs.recv_timeout(LINK_POLL_INTERVAL) {
             job();
         }
+        // SAFETY: this thread has initialised libdpdk, and starts the ports.
+        unsafe { sys::plimsoll_dpdk_run_timers() };
         let hosts = hosts();
         for host in hosts.iter().filter(|host| host.is_in_use()) {
             host.poll_links(&mut reporter);

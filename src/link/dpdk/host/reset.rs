@@ -40,7 +40,6 @@ impl DpdkHost {
         } else if !port.reconnect_timer.is_due(nanos()) {
             return false;
         }
-        lock(&DUE).remove(&port.id);
         port.reconnect_timer.attempted(nanos());
         let result = self.reset(at);
         match &result {
@@ -65,6 +64,15 @@ impl DpdkHost {
             return Err(DpdkError::failed(format_args!("port {} cannot be reset", port.name), ret));
         }
         port.apply_configuration(&self.options)?;
+        // The driver iavf resets the function to get more queues, and reports that, too.
+        lock(&DUE).remove(&port.id);
+        // SAFETY: the port is configured, and the address has six bytes.
+        let ret = unsafe { sys::plimsoll_dpdk_port_keep_address(port.id, port.interface.mac.0.as_ptr()) };
+        if ret != 0 {
+            let what =
+                format_args!("port {} has another Ethernet address after its reset; restart the node", port.name);
+            return Err(DpdkError::failed(what, ret));
+        }
         for (queue, lane) in (0..).zip(&self.lanes) {
             port.set_up_queue(queue, lane.pools[at])?;
         }
