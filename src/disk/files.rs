@@ -384,9 +384,15 @@ fn is_in_memory(file: &File) -> io::Result<bool> {
 
 /// Returns the smallest direct write to a file. Assumes the largest block if the system does not tell it.
 pub(super) fn required_block(file: &File) -> Result<usize, String> {
-    match rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN) {
+    /// `STATX_DIO_READ_ALIGN` of linux/stat.h.
+    const READ_ALIGN: StatxFlags = StatxFlags::from_bits_retain(0x2_0000);
+    match rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN | READ_ALIGN) {
         Ok(answer) if answer.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && answer.stx_dio_offset_align != 0 => {
-            block_for(answer.stx_dio_offset_align, answer.stx_dio_mem_align)
+            // For a file that has shared blocks with a copy, XFS asks for writes of whole blocks. It still accepts
+            // sectors, whose length it reports for reads.
+            let has_reads = answer.stx_mask & READ_ALIGN.bits() != 0 && answer.stx_dio_read_offset_align != 0;
+            let sector_bytes = if has_reads { answer.stx_dio_read_offset_align } else { answer.stx_dio_offset_align };
+            block_for(sector_bytes, answer.stx_dio_mem_align)
         }
         _ => Ok(BLOCK_BYTES_MAX),
     }

@@ -22,6 +22,8 @@ impl From<StatVfs> for FreeSpace {
     fn from(found: StatVfs) -> FreeSpace {
         // A filesystem that creates inodes on demand, such as btrfs, reports none at all.
         let inodes = if found.f_files == 0 { u64::MAX } else { found.f_favail };
-        FreeSpace { bytes: found.f_bavail.saturating_mul(found.f_frsize), inodes }
+        // A filesystem without a limit, such as ramfs, reports no blocks.
+        let bytes = if found.f_blocks == 0 { u64::MAX } else { found.f_bavail.saturating_mul(found.f_frsize) };
+        FreeSpace { bytes, inodes }
     }
 }

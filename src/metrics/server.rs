@@ -215,10 +215,16 @@ impl HttpSite {
             // Most clients have sent their request already. The first yield polls the socket, and the second reads it.
             yield_now().await;
             yield_now().await;
-            while self.count(|_| true) > self.limits.connections && !self.close_oldest(HttpPhase::Idle) {
+            while self.count(|_| true) > self.limits.connections && !self.make_room() {
                 sleep(REFRESH_INTERVAL).await;
             }
         }
+    }
+
+    /// Closes a connection, if one can be spared. The requests that await the end of a start must not keep probes out.
+    fn make_room(&self) -> bool {
+        self.waiting.borrow_mut().retain(|(_, reply)| !reply.is_closed());
+        self.close_oldest(HttpPhase::Idle) || self.is_starting.get() && self.close_oldest(HttpPhase::Waiting)
     }
 
     /// Answers the waiting requests, once per [`REFRESH_INTERVAL`]. Each page is rendered once.
@@ -402,6 +408,21 @@ mod tests {
         server.serve(MetricRegistry::new(Vec::new(), || (), |_| (), String::new));
         assert!(rest(metrics).starts_with("HTTP/1.1 200"));
         assert!(ask(&server, HEALTH).starts_with(b"HTTP/1.1 200"));
+    }
+
+    #[test]
+    fn starting_node_is_live_beside_more_waiting_requests_than_it_has_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let server = Server::start_early(listener, ServerLimits { connections: 2, ..PATIENT }, vec![0], None).unwrap();
+        let mut waiting = Vec::new();
+        for _ in 0..8 {
+            let mut metrics = connect(&server);
+            metrics.write_all(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n").unwrap();
+            waiting.push(metrics);
+        }
+        // The server may close a connection before its request has arrived.
+        let is_live = |_| ask(&server, b"GET /health/live HTTP/1.1\r\nHost: a\r\n\r\n").starts_with(b"HTTP/1.1 200");
+        assert!((0..100).any(is_live));
     }
 
     #[test]

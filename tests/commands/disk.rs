@@ -183,8 +183,8 @@ fn new_directory_is_refused_if_its_log_cannot_fit() {
     cluster.reconfigure(NODE_1, |config| config.data_dir.clone_from(&data_dir)).unwrap();
     let config = cluster.config_path(NODE_1).display().to_string();
     for (option, shortage) in [
-        ("size=40m", "40 MiB free, but the logs grow by 512 MiB"),
-        ("size=1g,nr_inodes=31", "the logs grow by 64 files"),
+        ("size=40m", "40 MiB free, but the logs grow by 513 MiB"),
+        ("size=1g,nr_inodes=31", "the logs grow by 80 files"),
     ] {
         mounted.remount(option);
         for command in ["create", "node", "doctor"] {
@@ -193,6 +193,26 @@ fn new_directory_is_refused_if_its_log_cannot_fit() {
             assert!(format!("{printed}{errors}").contains(shortage), "{command}: {printed}{errors}");
             assert!((command == "doctor" || !output.status.success()) && !data_dir.exists(), "{command}");
         }
+    }
+}
+
+#[test]
+fn import_needs_room_for_its_log_and_a_filesystem_without_a_size_has_it() {
+    let database = temp_dir();
+    fs::write(database.path().join("tables"), "rows").unwrap();
+    let database = database.path().display().to_string();
+    for (mib, fits) in [(40, false), (0, true)] {
+        let Some(mounted) = TmpfsMount::mount(mib) else { return };
+        let mut cluster = configured("import-room", &ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(1) });
+        let tune = |config: &mut plimsoll::config::Config| {
+            config.data_dir = mounted.0.path().join("node");
+            config.engine.streams = true;
+        };
+        cluster.reconfigure(NODE_1, tune).unwrap();
+        let config = cluster.config_path(NODE_1).display().to_string();
+        let output = plimsoll(&["import", &database, "--config", &config]).output().unwrap();
+        let (_, errors) = output_texts(&output);
+        assert_eq!((output.status.success(), errors.contains("the logs grow by 513 MiB")), (fits, !fits), "{errors}");
     }
 }
 

@@ -36,7 +36,6 @@ impl Node {
     pub fn create_empty(config: &Config, may_format: bool) -> Result<(), CreateError> {
         check(config)?;
         let storage = |error| CreateError::Storage(describe_refusal(error));
-        crate::node::store::room::check_new(config).map_err(storage)?;
         let directory = RestoredDirectory::begin(config).map_err(storage)?;
         let written = write_logs(config, directory.store, may_format);
         written.inspect_err(|_| directory.abandon()).map_err(CreateError::Storage)?;

@@ -15,7 +15,7 @@ use crate::node::error::StartError;
 use crate::node::store::empty::{self, RESTORING};
 use crate::node::store::identity::{self, COMPLETE};
 use crate::node::store::notes::BackupNote;
-use crate::node::store::{backups, charters, closing, doubts, founding, journal, migration, original};
+use crate::node::store::{backups, charters, closing, doubts, founding, journal, migration, original, room};
 use crate::os::durable_file;
 use crate::os::flock::LockedFile;
 use crate::types::{ClusterId, LaneId, StoreId};
@@ -38,6 +38,7 @@ impl RestoredDirectory {
     /// Marks and clears the data directory for the first write. It must pass [`check_vacant`].
     pub(super) fn begin(config: &Config) -> Result<RestoredDirectory, StartError> {
         check_vacant(config)?;
+        room::check_new(config)?;
         empty::create(config)?;
         let path = config.data_dir.clone();
         let lock = identity::lock(&path)?;

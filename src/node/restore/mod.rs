@@ -89,12 +89,13 @@ impl RestorePlan {
     /// Like [`RestorePlan::new`], for a restore that is to follow. Checks the node before it reads the whole backup.
     ///
     /// # Errors
-    /// Like [`RestorePlan::new`], and if the data directory is not empty.
+    /// Like [`RestorePlan::new`], and if the data directory is not empty or has no room for the logs.
     pub fn begin(directory: &Path, through: Option<Moment>, config: &Config) -> Result<RestorePlan, BackupError> {
         check_founder(config).map_err(|error| BackupError::Unsuitable(error.to_string()))?;
         let manifest = first_manifest(directory)?;
         manifest.iter().try_for_each(|backup| check_name(backup, config)).map_err(BackupError::Unsuitable)?;
-        check_vacant(config).map_err(describe_refusal).map_err(BackupError::Unsuitable)?;
+        let checked = check_vacant(config).and_then(|()| super::store::room::check_new(config));
+        checked.map_err(describe_refusal).map_err(BackupError::Unsuitable)?;
         RestorePlan::find(directory, through, config, manifest)
     }
 

@@ -1,4 +1,5 @@
-//! Checks that a node's logs can grow to their capacity. A lane's directory may be on a filesystem of its own.
+//! Checks that a node's logs can grow to their capacity. The directories of existing lanes may be on several
+//! filesystems.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,6 +9,10 @@ use crate::config::Config;
 use crate::disk::free_space::FreeSpace;
 use crate::node::error::StartError;
 use crate::types::LaneId;
+
+/// The room for the other files of a new lane, such as its journal and the node's identity.
+const OTHER_MIB: u64 = 1;
+const OTHER_FILES: u64 = 16;
 
 /// A filesystem that is too small for the logs.
 pub(crate) struct Shortage {
@@ -37,6 +42,10 @@ pub(crate) fn shortages(config: &Config) -> Vec<Shortage> {
             filesystems.entry(found.dev()).or_insert(MissingSegments { path: existing.into(), mib: 0, files: 0 });
         growth.mib = growth.mib.saturating_add(missing_mib);
         growth.files = growth.files.saturating_add(missing_mib.div_ceil(config.log.segment_mib.max(1)));
+        if existing != path {
+            growth.mib = growth.mib.saturating_add(OTHER_MIB);
+            growth.files = growth.files.saturating_add(OTHER_FILES);
+        }
     }
     filesystems.into_values().filter_map(|growth| growth.shortage()).collect()
 }
