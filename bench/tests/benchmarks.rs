@@ -67,7 +67,7 @@ fn widths_times_each_step_at_both_sizes_and_leaves_no_file() {
     let within = TempDir::new("widths");
     let result = run(&["widths", "--json", "--mib", "1", "--rounds", "1", "--dir", &within.0.display().to_string()]);
     let steps = result["steps"].as_array().unwrap();
-    for name in ["cp and sync", "members replace", "resync, rewritten", "read --transactions, 4 KiB"] {
+    for name in ["cp and sync", "members replace", "reader in C, 4 KiB", "kcat -C, lines", "resync, rewritten"] {
         let found: Vec<&Value> = steps.iter().filter(|step| step["step"] == name).collect();
         assert!(found.iter().map(|step| &step["mib"]).eq([&1, &10]), "{name}: {result}");
         assert!(

@@ -94,6 +94,7 @@ const UNSAFE_FILES: &[&str] = &[
     "bench/counts/src/meters.rs",
     "bench/counts/src/threads.rs",
     "bench/src/floor.rs",
+    "bench/src/widths/c_interface.rs",
     "bench/src/widths/stopwatch.rs",
     "examples/engine/pool.rs",
     "src/engine/bundles/gather.rs",

@@ -1,6 +1,9 @@
-//! `plimsoll-bench widths`: times each command that moves data, at a usual size and at ten times that size, beside `cp`
-//! and `sync` of the same bytes. A ratio that grows with the size, or memory that does, shows a fault of the design.
+//! `plimsoll-bench widths`: times each command and interface that moves data, at a usual size and at ten times that
+//! size, beside `cp` and `sync` of the same bytes. A ratio or memory that grows with the size shows a fault of the
+//! design.
 
+mod c_interface;
+mod interfaces;
 mod records;
 mod stopwatch;
 mod tables;
@@ -8,6 +11,7 @@ mod tables;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use clap::Args;
 use plimsoll::local::Cluster;
@@ -52,6 +56,8 @@ struct ScratchDirectory(PathBuf);
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let interrupt = Interrupt::listen()?;
     check_cluster(&arguments.cluster)?;
+    let kcat = Command::new("kcat").arg("-V").output();
+    kcat.map_err(|error| CommandError(format!("cannot run kcat: {error}; install the package kcat")))?;
     let mut rows = Vec::new();
     for mib in [arguments.mib, 10 * arguments.mib] {
         let rounds: Vec<Vec<StepCost>> =
@@ -87,6 +93,10 @@ fn measure(cluster: &LocalClusterArgs, mib: u64, interrupt: &Interrupt) -> Resul
     round.watch.floor(&round.input, &scratch.0.join("copy"))?;
     records::long_records(&mut round)?;
     records::short_records(&mut round)?;
+    records::continuous_backup(&mut round)?;
+    interfaces::libraries(&mut round)?;
+    interfaces::store(&mut round)?;
+    interfaces::kafka(&mut round)?;
     tables::checkpoints(&mut round)?;
     tables::transactions(&mut round)?;
     Ok(round.watch.costs)

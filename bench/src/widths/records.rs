@@ -1,20 +1,22 @@
 //! The steps of a cluster with plain records.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use plimsoll::local::program::CommandError;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::NodeId;
 
 use super::WidthRound;
-use super::stopwatch::configured;
+use super::interfaces::PATIENCE;
+use super::stopwatch::{RunningCommand, StepCost, configured, plimsoll};
 
 /// Returns the options of logs that hold the input twice.
 pub(super) fn roomy(mib: u64) -> ClusterOptions {
     ClusterOptions { capacity_mib: (4 * mib).next_multiple_of(64).max(512), ..ClusterOptions::default() }
 }
 
-fn start(round: &WidthRound<'_>) -> Result<Cluster, CommandError> {
+pub(super) fn start(round: &WidthRound<'_>) -> Result<Cluster, CommandError> {
     let mut cluster = round.cluster.start("widths", roomy(round.mib))?;
     cluster.await_leaders().map_err(CommandError::new)?;
     Ok(cluster)
@@ -56,6 +58,26 @@ pub(super) fn short_records(round: &mut WidthRound<'_>) -> Result<(), CommandErr
     watch.configured("read, lines", cluster, &[&"read", &"--output=lines"])?;
     watch.configured("read --output json, lines", cluster, &[&"read", &"--output=json"])?;
     watch.configured("backup, lines", cluster, &[&"backup", &backup])
+}
+
+/// Appends records of 64 KiB beside a continuous backup until that backup has them, and restores it.
+pub(super) fn continuous_backup(round: &mut WidthRound<'_>) -> Result<(), CommandError> {
+    let cluster = &mut start(round)?;
+    let mut restored = round.cluster.create("widths", roomy(round.mib))?;
+    let series = cluster.directory().join("series");
+    let config = cluster.config_path(NodeId(1));
+    let following = RunningCommand::start(&mut plimsoll(&[&"backup", &series, &"--follow", &"--config", &config])?)?;
+    let begun = Instant::now();
+    while plimsoll::backup::moments(&series, false).is_err() && begun.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    round.watch.step("append and backup --follow, 64 KiB", cluster, |cluster| {
+        let appended = configured(cluster, &[&"append", &"--record-bytes=65536", &"--input", &round.input])?;
+        let followed = following.interrupt()?;
+        Ok(StepCost { processor: appended.processor + followed.processor, ..followed })
+    })?;
+    round.watch.command("backup --moments", cluster, &[&"backup", &series, &"--moments"])?;
+    round.watch.configured("restore of a continuous backup", &mut restored, &[&"restore", &series])
 }
 
 /// Stops a node, and empties its data directory.

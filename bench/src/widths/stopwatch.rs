@@ -5,12 +5,14 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use plimsoll::local::Cluster;
 use plimsoll::local::program::{CommandError, Interrupt};
 use plimsoll::types::NodeId;
+use rustix::process::{Pid, Signal, kill_process};
+use rustix::time::{ClockId, clock_gettime};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StepCost {
@@ -55,7 +57,7 @@ impl<'a> Stopwatch<'a> {
         cluster: &mut Cluster,
         arguments: &[&dyn AsRef<OsStr>],
     ) -> Result<(), CommandError> {
-        self.step(name, cluster, |_| plimsoll(arguments))
+        self.step(name, cluster, |_| run_to_end(&mut plimsoll(arguments)?))
     }
 
     /// Like [`Stopwatch::command`], with the configuration of node 1.
@@ -66,6 +68,27 @@ impl<'a> Stopwatch<'a> {
         arguments: &[&dyn AsRef<OsStr>],
     ) -> Result<(), CommandError> {
         self.step(name, cluster, |cluster| configured(cluster, arguments))
+    }
+
+    /// Times work of this process, which counts as the command.
+    pub(super) fn own(
+        &mut self,
+        name: &'static str,
+        cluster: &mut Cluster,
+        work: impl FnOnce(&Cluster) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
+        let processor = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+        self.step(name, cluster, |cluster| {
+            reset_peak_memory()?;
+            let before = processor();
+            work(cluster)?;
+            let command_kib = fs::read_to_string("/proc/self/status").ok().and_then(|status| peak_kib(&status));
+            Ok(StepCost {
+                processor: processor() - before,
+                command_kib: command_kib.unwrap_or(0),
+                ..StepCost::default()
+            })
+        })
     }
 
     /// Times any work beside a cluster. The work returns the cost of its command.
@@ -91,37 +114,77 @@ impl<'a> Stopwatch<'a> {
 
 /// Runs `plimsoll` with the configuration of node 1.
 pub(super) fn configured(cluster: &Cluster, arguments: &[&dyn AsRef<OsStr>]) -> Result<StepCost, CommandError> {
-    plimsoll(&[arguments, &[&"--config", &cluster.config_path(NodeId(1))]].concat())
+    run_to_end(&mut plimsoll(&[arguments, &[&"--config", &cluster.config_path(NodeId(1))]].concat())?)
 }
 
-fn plimsoll(arguments: &[&dyn AsRef<OsStr>]) -> Result<StepCost, CommandError> {
+pub(super) fn plimsoll(arguments: &[&dyn AsRef<OsStr>]) -> Result<Command, CommandError> {
     let own = std::env::current_exe().map_err(CommandError::context("finding this program"))?;
-    run_to_end(Command::new(own.with_file_name("plimsoll")).args(arguments))
+    let mut command = Command::new(own.with_file_name("plimsoll"));
+    command.args(arguments);
+    Ok(command)
 }
 
 /// Runs a command that must succeed, and discards its output.
-fn run_to_end(command: &mut Command) -> Result<StepCost, CommandError> {
-    // A child begins with the peak memory of its parent.
-    fs::write("/proc/self/clear_refs", "5").map_err(CommandError::context("resetting the peak memory"))?;
-    let begun = Instant::now();
-    let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let mut child = spawned.map_err(CommandError::context(command.get_program().display()))?;
-    let mut errors = String::new();
-    child.stderr.take().expect("it is piped").read_to_string(&mut errors).map_err(CommandError::new)?;
-    let mut status = 0;
-    // SAFETY: zeros are a valid `rusage`, both pointers are valid for the call, and nobody else waits for the child.
-    let (waited, usage) = unsafe {
-        let mut usage: libc::rusage = std::mem::zeroed();
-        (libc::wait4(child.id().cast_signed(), &raw mut status, 0, &raw mut usage), usage)
-    };
-    if waited < 0 {
-        return Err(CommandError::new(io::Error::last_os_error()));
-    } else if status != 0 {
-        return Err(CommandError(format!("the command has failed: {errors}")));
+pub(super) fn run_to_end(command: &mut Command) -> Result<StepCost, CommandError> {
+    RunningCommand::start(command)?.finish()
+}
+
+fn reset_peak_memory() -> Result<(), CommandError> {
+    fs::write("/proc/self/clear_refs", "5").map_err(CommandError::context("resetting the peak memory"))
+}
+
+/// A command that is killed with this value, unless it has ended.
+pub(super) struct RunningCommand {
+    child: Option<Child>,
+    begun: Instant,
+}
+
+impl RunningCommand {
+    pub(super) fn start(command: &mut Command) -> Result<RunningCommand, CommandError> {
+        // A child begins with the peak memory of its parent.
+        reset_peak_memory()?;
+        let begun = Instant::now();
+        let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let child = spawned.map_err(CommandError::context(command.get_program().display()))?;
+        Ok(RunningCommand { child: Some(child), begun })
     }
-    let time = |time: libc::timeval| Duration::new(time.tv_sec as u64, 1000 * time.tv_usec as u32);
-    let processor = time(usage.ru_utime) + time(usage.ru_stime);
-    Ok(StepCost { took: begun.elapsed(), processor, command_kib: usage.ru_maxrss as u64, ..StepCost::default() })
+
+    /// Asks the command to end, and waits for its success.
+    pub(super) fn interrupt(self) -> Result<StepCost, CommandError> {
+        let child = self.child.as_ref().expect("the command runs");
+        kill_process(Pid::from_child(child), Signal::TERM).map_err(CommandError::new)?;
+        self.finish()
+    }
+
+    fn finish(mut self) -> Result<StepCost, CommandError> {
+        let mut child = self.child.take().expect("the command runs");
+        let mut errors = String::new();
+        child.stderr.take().expect("it is piped").read_to_string(&mut errors).map_err(CommandError::new)?;
+        let mut status = 0;
+        // SAFETY: zeros are a valid `rusage`, both pointers are valid for the call, and nobody else waits for the
+        // child.
+        let (waited, usage) = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            (libc::wait4(child.id().cast_signed(), &raw mut status, 0, &raw mut usage), usage)
+        };
+        if waited < 0 {
+            return Err(CommandError::new(io::Error::last_os_error()));
+        } else if status != 0 {
+            return Err(CommandError(format!("the command has failed: {errors}")));
+        }
+        let time = |time: libc::timeval| Duration::new(time.tv_sec as u64, 1000 * time.tv_usec as u32);
+        let processor = time(usage.ru_utime) + time(usage.ru_stime);
+        let command_kib = usage.ru_maxrss as u64;
+        Ok(StepCost { took: self.begun.elapsed(), processor, command_kib, ..StepCost::default() })
+    }
+}
+
+impl Drop for RunningCommand {
+    fn drop(&mut self) {
+        if let Some(child) = &mut self.child {
+            let _ = child.kill().and_then(|()| child.wait());
+        }
+    }
 }
 
 /// Returns this file of each running node's directory in `/proc`.
