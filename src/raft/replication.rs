@@ -14,7 +14,7 @@ use core::time::Duration;
 use super::effects::{Effects, Entries, LostEntries, Span};
 use super::flow::RecordFlow;
 use super::local_log::LocalLog;
-use super::message::{Ack, Message};
+use super::message::{Ack, Fitness, Message};
 use super::progress::{Progress, ProgressState};
 use super::read_index::PendingReads;
 use super::transfer::Transfer;
@@ -251,6 +251,10 @@ impl Raft {
             return;
         }
         follower.heard_at = now;
+        // Only an acknowledgement reports the fitness, and the last one may be from a process that was stopping.
+        if follower.matched() == Index::ZERO {
+            follower.fitness = Fitness::Impaired;
+        }
         follower.round_echoed = follower.round_echoed.max(round);
         if !is_reordered && follower.is_reject_new(rejected) {
             // The logs may agree before the first entry of this one.

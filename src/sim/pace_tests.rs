@@ -86,12 +86,13 @@ fn catch_up_uses_much_of_a_fast_link_and_slows_few_commits() {
     }
 }
 
-/// Even one record delays a commit beyond the budget here. The link's window bounds that delay.
+/// Even one record delays a commit beyond the budget here, so the catch-up ends at its lowest rate.
 #[test]
-fn catch_up_fills_a_narrow_link_and_delays_commits_by_less_than_a_heartbeat() {
+fn catch_up_leaves_room_on_a_narrow_link() {
     for has_datagrams in [false, true] {
-        let found = catch_up(plan(8, has_datagrams), 8, 0);
-        assert!(found.use_percent >= 70 && found.longest_heartbeats <= 1, "{found:?}");
+        let found = catch_up(plan(8, has_datagrams), 16, 0);
+        assert!((25..50).contains(&found.use_percent), "{found:?}");
+        assert!(found.slow_percent <= 50 && found.longest_heartbeats <= 1, "{found:?}");
     }
 }
 

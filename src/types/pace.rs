@@ -1,7 +1,7 @@
 //! The rule for the rate of bulk work beside commits.
 //!
 //! Bulk work starts without a limit. A [`CommitBudget`] says when commits have become too slow. A [`BulkPace`] then
-//! halves the rate that the work has really had, and lets it rise again with time.
+//! halves its rate, and lets it rise again with time.
 //!
 //! The budget is that one commit in [`SLOW_SHARE`] may be *slow*: more than twice as long as nine of ten commits took
 //! without bulk work. So the jitter of an idle machine slows no transfer.
@@ -19,19 +19,26 @@ const EXCESS_MAX: u64 = 3;
 /// The share by which a longer commit raises the usual time, as a divisor. A shorter commit lowers it a ninth as much.
 const USUAL_STEP: u64 = 8;
 
-/// The lowest rate in bytes a second. Work that has never been fast goes down to a quarter of its highest rate.
-pub(crate) const RATE_MIN: u64 = 16 << 20;
-const NARROW_RATE_MIN: u64 = 1 << 20;
+/// The lowest rate in bytes a second. Work that has never been four times as fast is on a *narrow* link or disk, and goes
+/// down to a quarter of its highest rate.
+const RATE_MIN: u64 = 16 << 20;
 
 /// No device reaches this rate.
 const RATE_MAX: u64 = 1 << 36;
 
-/// The rate doubles after this time and these bytes. Slow work needs longer to show what it does to the commits.
+/// The rate doubles after this time, and after these bytes or those of two seconds. Slow work needs longer to show what
+/// it does to the commits.
 const DOUBLING_TIME: Duration = Duration::from_millis(250);
 const DOUBLING_BYTES: u64 = 32 << 20;
 
-/// The time over which the real rate is measured, and which a lower rate gets to take effect.
+/// The time that a lower rate gets to take effect.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
+
+/// A measurement of the real rate takes more bytes than the buffers of a narrow link hold.
+const MEASURED_BYTES: u64 = 2 << 20;
+
+/// The measurements before the work may yield. The first does not count, because it fills the link's buffers.
+const MEASUREMENTS_MIN: u32 = 3;
 
 /// Slow work moves short pieces, unless it would need more of them than this.
 const PIECES_A_SECOND: u64 = 4000;
@@ -92,16 +99,17 @@ impl CommitBudget {
 pub(crate) struct BulkPace {
     limit: u64,
     rate: u64,
-    /// The highest real rate at which the work has yielded.
+    /// The highest real rate, and the number of its measurements.
     highest: u64,
+    measurements: u32,
     /// The time at which it has last yielded, unless it has rested since.
     lowered_at: Option<Time>,
     /// The rate of that time if the work could go no lower, until the rate has risen by a quarter.
     slowest: Option<u64>,
     charged_at: Time,
     next_at: Time,
-    /// The real rate: the beginning and the bytes of the last two periods of measurement.
-    periods: [(Time, u64); 2],
+    /// The beginning and the bytes of the running measurement.
+    measured: (Time, u64),
 }
 
 impl Default for BulkPace {
@@ -117,11 +125,12 @@ impl BulkPace {
             limit,
             rate: limit,
             highest: 0,
+            measurements: 0,
             lowered_at: None,
             slowest: None,
             charged_at: Time(0),
             next_at: Time(0),
-            periods: [(Time(0), 0); 2],
+            measured: (Time(0), 0),
         }
     }
 
@@ -138,32 +147,40 @@ impl BulkPace {
     /// Notes bytes that were moved.
     pub(crate) fn charge(&mut self, now: Time, bytes: u64) {
         if self.next_at == Time(0) || now.since(self.next_at) >= REST_TIME {
-            *self = BulkPace { periods: [(now, 0); 2], ..BulkPace::up_to(self.limit) };
+            *self = BulkPace { measured: (now, 0), ..BulkPace::up_to(self.limit) };
         }
-        if now.since(self.periods[1].0) >= SETTLING_TIME {
-            self.periods = [self.periods[1], (now, 0)];
-        }
-        self.periods[1].1 += bytes;
+        self.measure(now, bytes);
         let passed = now.since(core::mem::replace(&mut self.charged_at, now));
-        let doublings = passed.div_duration_f64(DOUBLING_TIME).min(bytes as f64 / DOUBLING_BYTES as f64);
+        let doublings =
+            passed.div_duration_f64(DOUBLING_TIME).min(bytes as f64 / DOUBLING_BYTES.min(2 * self.rate) as f64);
         self.rate = self.limit.min((self.rate as f64 * (1.0 + doublings * core::f64::consts::LN_2)) as u64);
         self.slowest.take_if(|slowest| self.rate > *slowest + *slowest / 4);
         let begins_at = self.next_at.max(Time(now.0.saturating_sub(SLACK.as_nanos() as u64)));
         self.next_at = begins_at.plus(Duration::from_secs_f64(bytes as f64 / self.rate as f64));
     }
 
+    fn measure(&mut self, now: Time, bytes: u64) {
+        let (begun_at, moved_bytes) = self.measured;
+        if moved_bytes >= MEASURED_BYTES {
+            let real = (moved_bytes as f64 / now.since(begun_at).max(SLACK).as_secs_f64()) as u64;
+            self.highest = if self.measurements > 1 { self.highest.max(real) } else { real };
+            self.measurements = self.measurements.saturating_add(1);
+            self.measured = (now, 0);
+        }
+        self.measured.1 += bytes;
+    }
+
     /// Halves the rate, because commits have exceeded their budget. The work needs at least the rate `needed`.
     pub(crate) fn give_way(&mut self, now: Time, needed: u64) {
-        if self.lowered_at.is_some_and(|at| now.since(at) < SETTLING_TIME) {
+        if self.measurements < MEASUREMENTS_MIN || self.lowered_at.is_some_and(|at| now.since(at) < SETTLING_TIME) {
             return;
         }
-        let [(begun_at, earlier_bytes), (_, bytes)] = self.periods;
-        let real = ((earlier_bytes + bytes) as f64 / now.since(begun_at).max(SLACK).as_secs_f64()) as u64;
-        self.highest = self.highest.max(real);
-        let lowest = needed.max((self.highest / 4).clamp(NARROW_RATE_MIN, RATE_MIN));
-        let halved = self.rate.min(real) / 2;
+        let lowest = needed.max((self.highest / 4).clamp(PIECE_BYTES_MIN, RATE_MIN));
+        let halved = self.rate.min(self.highest) / 2;
         self.rate = halved.max(lowest).min(self.limit);
-        self.slowest = (halved <= lowest / 2 + lowest / 8).then_some(self.rate);
+        // On a narrow link, even the lowest rate delays many commits.
+        let is_narrow = self.highest / 4 < RATE_MIN;
+        self.slowest = (!is_narrow && halved <= lowest / 2 + lowest / 8).then_some(self.rate);
         self.lowered_at = Some(now);
     }
 
@@ -230,27 +247,36 @@ mod tests {
         assert_eq!(run(2000, |_, _| 10 * USUAL).0, 1000);
     }
 
-    /// Returns the lowest rate of work that has run at `real` for a second, and has then yielded again and again.
+    /// Returns the lowest KiB a second of work that has run at `real` for a while, and has then yielded again and again.
     fn lowest_rate(mut pace: BulkPace, real: u64, needed: u64) -> u64 {
         let mut now = Time(1_000_000_000);
         let mut lowest = u64::MAX;
-        for piece in 0..real / PIECE_BYTES + 100 {
+        for piece in 0..8 * real / PIECE_BYTES + 100 {
             pace.charge(now, PIECE_BYTES);
             now = pace.next_at().max(now.plus(Duration::from_secs(PIECE_BYTES) / real as u32));
-            if piece >= real / PIECE_BYTES {
+            if piece >= 8 * real / PIECE_BYTES {
                 pace.give_way(now, needed);
                 lowest = lowest.min(pace.rate);
             }
         }
-        lowest / MIB
+        assert!(real >= 4 * RATE_MIN || !pace.is_slowest(), "narrow work stays at its lowest rate");
+        (lowest >> 10).next_multiple_of(16)
     }
 
     #[test]
     fn lowest_rate_leaves_room_on_a_narrow_link_and_outruns_the_log() {
-        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 0), 16);
-        assert_eq!(lowest_rate(BulkPace::default(), 10 * MIB, 0), 2);
-        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 300 * MIB), 300);
-        assert_eq!(lowest_rate(BulkPace::up_to(50 * MIB), 1000 * MIB, 300 * MIB), 50);
+        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 0), 16 << 10);
+        assert_eq!(lowest_rate(BulkPace::default(), MIB, 0), 256);
+        assert_eq!(lowest_rate(BulkPace::default(), 1000 * MIB, 300 * MIB), 300 << 10);
+        assert_eq!(lowest_rate(BulkPace::up_to(50 * MIB), 1000 * MIB, 300 * MIB), 50 << 10);
+    }
+
+    #[test]
+    fn stall_of_fast_work_costs_only_half_of_its_rate() {
+        let mut pace = BulkPace::default();
+        (0..400).for_each(|piece| pace.charge(Time(1_000_000_000 + piece * 250_000), PIECE_BYTES));
+        pace.give_way(Time(2_000_000_000), 0);
+        assert_eq!(pace.rate / MIB, 500);
     }
 
     #[test]

@@ -34,10 +34,21 @@ pub(crate) struct PeerCatchUp {
     pub(crate) is_needed: bool,
     /// The entry for which the last read was started, and the position of its shard.
     pub(crate) read_for: Option<(usize, Index)>,
+    /// The offset at which the last round began.
+    pub(crate) round_offset: u64,
     /// Bytes that the growth of the log entitles the peer to, as of the offset `owed_until`.
     pub(crate) owed_bytes: u64,
     pub(crate) owed_until: u64,
     pub(crate) meter: TransferMeter,
+    /// The end of the log when the catch-up began.
+    pub(crate) first_end: Option<LogEnd>,
+}
+
+/// The end of a log, as an offset and as the length of the records that were written.
+#[derive(Clone, Copy)]
+pub(crate) struct LogEnd {
+    pub(crate) offset: u64,
+    pub(crate) record_bytes: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -79,9 +90,20 @@ impl PeerCatchUp {
             look_at: Time::NEVER,
             is_needed: false,
             read_for: None,
+            round_offset: 0,
             owed_bytes: 0,
             owed_until: 0,
             meter: TransferMeter::default(),
+            first_end: None,
         }
+    }
+
+    /// Estimates the bytes that the peer lacks from an offset on. Small commits lengthen the log mostly by padding, which
+    /// is not sent.
+    pub(crate) fn left_bytes(&mut self, offset: u64, end: LogEnd) -> u64 {
+        let first = *self.first_end.get_or_insert(end);
+        let grown_bytes = end.offset.saturating_sub(first.offset).max(1);
+        let unsent_share = end.offset.saturating_sub(offset.max(first.offset)) as f64 / grown_bytes as f64;
+        first.offset.saturating_sub(offset) + (unsent_share * (end.record_bytes - first.record_bytes) as f64) as u64
     }
 }

@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use crate::io::Clock;
 use crate::raft::{Raft, Role};
-use crate::types::pace::{BulkPace, CommitBudget, RATE_MIN};
+use crate::types::pace::{BulkPace, CommitBudget};
 use crate::types::{EntryId, Histogram, Index, NodeId, Time};
 use crate::wire::client::RecordStage;
 
@@ -59,7 +59,8 @@ impl CatchUpPace {
     fn on_commit(&mut self, now: Time, took: Duration) {
         self.committed_at = Some(now);
         if self.budget.record(took, self.is_running && !self.pace.is_slowest()) {
-            self.pace.give_way(now, RATE_MIN);
+            // The rounds for the log's growth are not paced.
+            self.pace.give_way(now, 0);
         }
     }
 

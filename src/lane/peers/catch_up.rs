@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::backlogs::{CatchUps, Queued, ROUND_BYTES, ROUND_BYTES_MAX};
+use crate::lane::context::backlogs::{CatchUps, LogEnd, Queued, ROUND_BYTES, ROUND_BYTES_MAX};
 use crate::lane::context::outbox::Pass;
 use crate::lane::context::window::WindowUser;
 use crate::lane::shard::Shard;
@@ -110,7 +110,8 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
     let grown = end - core::mem::replace(&mut peer.owed_until, end);
     peer.owed_bytes = (peer.owed_bytes + grown + grown / 2).min(OWED_BYTES_MAX);
     peer.is_needed = survey.is_needed;
-    let left_bytes = end.saturating_sub(survey.oldest.offset);
+    let left_bytes =
+        peer.left_bytes(survey.oldest.offset, LogEnd { offset: end, record_bytes: cx.log.writer().record_bytes() });
     peer.meter.note(cx.now, 0, left_bytes);
     if cx.now < peer.surveyed_at && shards.len() > 1 && !survey.is_awaited {
         return peer.surveyed_at;
@@ -137,9 +138,10 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
         cx.log.fetcher().sweep_ahead(shards[position].id, index, offset, read_bytes);
     }
     cx.catch_ups.peers[slot].meter.note(cx.now, sent_bytes, left_bytes.saturating_sub(sent_bytes));
+    let passed_bytes = offset.saturating_sub(core::mem::replace(&mut cx.catch_ups.peers[slot].round_offset, offset));
     if cause == RoundCause::Pace {
-        // A round with few entries may have needed a whole read.
-        cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(round_bytes / 2));
+        // Few entries may have needed a long read.
+        cx.latencies.catch_up.pace.charge(cx.now, sent_bytes.max(passed_bytes.min(round_bytes) / 2));
     } else {
         let peer = &mut cx.catch_ups.peers[slot];
         peer.owed_bytes = peer.owed_bytes.saturating_sub(sent_bytes);
@@ -227,6 +229,7 @@ fn survey<P: Platform>(shards: &[Shard], cx: &mut Context<P>, slot: usize) -> Op
     let Some(&oldest) = queue.iter().min_by_key(|queued| queued.offset) else {
         peer.shards.clear();
         peer.meter = TransferMeter::default();
+        peer.first_end = None;
         *lagging = lagging.without(peer.id);
         return None;
     };

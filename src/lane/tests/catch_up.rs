@@ -2,6 +2,7 @@
 
 use super::trio::{TIMEOUT, Trio};
 use super::*;
+use crate::lane::context::backlogs::LogEnd;
 use crate::raft::Message;
 
 const MIB: usize = 1 << 20;
@@ -183,6 +184,25 @@ fn leader_reports_the_rate_and_the_end_of_a_catch_up() {
     let left_kib = u64::from(progress.kib_per_s) * u64::from(progress.left_ms) / 1000;
     assert!((6 << 10..13 << 10).contains(&left_kib), "{progress:?}");
     assert!(received_bytes(&trio) > 29 * MIB);
+}
+
+#[test]
+fn padding_of_small_commits_does_not_count_as_the_rest_of_a_catch_up() {
+    let mut trio = with_backlog(2, 2, 100_000, 16 * MIB);
+    trio.cuts.clear();
+    trio.run_until(10 * TIMEOUT, |trio| received_bytes(trio) > 2 * MIB);
+    // The follower's disk stands still, so that only the log's growth changes the rest.
+    trio.lanes[2].context.log.disk_mut().eager = false;
+    let rest_after = |trio: &mut Trio, commits| {
+        (0..commits).for_each(|_| write_slowly(trio, 0, b"small"));
+        let context = &mut trio.lanes[0].context;
+        let writer = context.log.writer();
+        let end = LogEnd { offset: writer.end_offset(), record_bytes: writer.record_bytes() };
+        (end.offset, context.catch_ups.peers[1].left_bytes(0, end))
+    };
+    let (end, rest) = rest_after(&mut trio, 1);
+    let (later_end, later_rest) = rest_after(&mut trio, 50);
+    assert!((1..(later_end - end) / 4).contains(&(later_rest - rest)), "{rest}, {later_rest}; {end}, {later_end}");
 }
 
 #[test]

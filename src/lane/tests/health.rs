@@ -156,6 +156,26 @@ fn leadership_does_not_return_to_a_stopping_node() {
 }
 
 #[test]
+fn restarted_node_no_longer_counts_as_stopping() {
+    let mut leader = settled_leader(16);
+    leader.advance_clock(3 * TEN_MS);
+    leader.turn().unwrap();
+    leader.reply_with_fitness(&[TWO, THREE], Fitness::Stalled);
+    for _ in 0..8 {
+        leader.advance_clock(TEN_MS);
+        leader.turn().unwrap();
+        for (to, message) in leader.sent() {
+            if let (TWO, Message::Append { term, previous, round, .. }) = (to, message) {
+                let hint = EntryId::default();
+                leader.deliver(TWO, &Message::AppendRejected { term, rejected: previous.index, hint, round }, &[]);
+            }
+        }
+    }
+    let followers = Vec::from_iter(leader.lane.shards[0].raft.followers().map(|(node, _, fitness)| (node, fitness)));
+    assert_eq!(followers, [(TWO, Fitness::Impaired), (THREE, Fitness::Stalled)]);
+}
+
+#[test]
 fn draining_node_commits_accepted_submits_after_its_disk_has_recovered() {
     let mut bench = Bench::new();
     bench.disk().eager = false;

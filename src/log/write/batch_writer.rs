@@ -277,6 +277,7 @@ impl BatchWriter {
         head.next = head.after(open.place, open.len_bytes);
         head.writes += 1;
         head.written_bytes += span_bytes as u64;
+        head.record_bytes += u64::from(header.len_bytes);
         self.journal.note_sealed(open.sequence);
         self.indexes.add_batch(&header);
         self.in_flight.push(open.sequence, span_bytes, open.shards);

@@ -120,6 +120,8 @@ pub(in crate::log) struct WriteHead {
     /// Number of writes started since the log was opened, and their bytes.
     pub(in crate::log) writes: u64,
     pub(in crate::log) written_bytes: u64,
+    /// The part of those bytes that is neither padding nor the header of a batch.
+    pub(in crate::log) record_bytes: u64,
 }
 
 impl WriteHead {
@@ -169,6 +171,7 @@ impl WriteHead {
             proof: 0,
             writes: 0,
             written_bytes: 0,
+            record_bytes: 0,
         }
     }
 

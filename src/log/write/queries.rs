@@ -69,6 +69,11 @@ impl BatchWriter {
         u64::from(place.segment) * self.head.segment_bytes + u64::from(place.offset)
     }
 
+    /// Returns the length of all records that were written since the log was opened.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.head.record_bytes
+    }
+
     /// Returns the sequence of the oldest write that is not durable yet.
     pub(crate) fn oldest_write(&self) -> Option<u64> {
         self.in_flight.oldest()
