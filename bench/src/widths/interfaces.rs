@@ -59,7 +59,10 @@ pub(super) fn store(round: &mut WidthRound<'_>) -> Result<(), CommandError> {
 /// Produces and consumes lines with `kcat`.
 pub(super) fn kafka(round: &mut WidthRound<'_>) -> Result<(), CommandError> {
     let tune = |config: &mut Config| {
-        config.kafka.topics.insert("lines".to_owned(), TopicConfig { partitions: 1, ..TopicConfig::default() });
+        config
+            .kafka
+            .topics
+            .insert("lines".to_owned(), TopicConfig { partitions: 1, retention_ms: 0, ..TopicConfig::default() });
     };
     let shape = LocalClusterArgs { shards: 2, ..round.cluster.clone() };
     let cluster = &mut shape.start("widths", ClusterOptions { kafka_shards: 2, tune, ..roomy(round.mib) })?;
