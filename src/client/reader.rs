@@ -267,7 +267,7 @@ impl Reader {
     }
 
     /// Reads from this node next, if it is one of the reader's nodes.
-    pub(super) fn turn_to(&mut self, node: NodeId) {
+    pub(crate) fn turn_to(&mut self, node: NodeId) {
         self.current = self.nodes.iter().position(|known| *known == node).unwrap_or(self.current);
     }
 

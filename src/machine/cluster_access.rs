@@ -125,6 +125,10 @@ impl ClusterAccess {
                 self.client.poll(left, &mut completions);
             };
             if let SubmitOutcome::Committed { id, .. } = outcome {
+                // A follower learns of a lone commit only some milliseconds later.
+                if let Some(leader) = self.client.leader(self.shard) {
+                    self.reader.turn_to(leader);
+                }
                 return Ok(id.index);
             }
             is_unknown |= outcome.is_unknown();

@@ -3,6 +3,7 @@
 mod dropped;
 #[cfg(feature = "node")]
 mod gaps;
+mod reads;
 mod scripted_node;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! A node with one shard, whose log a script changes between any two requests of a copy.
+//! Nodes with one shard, whose common log a script changes between any two requests of a copy.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -31,6 +31,8 @@ pub(super) struct ScriptedLog {
     last_dropped_command: Index,
     /// The commit index of a node that lags. It catches up when a read waits.
     pub(super) lags_at: Option<Index>,
+    /// The node that has got the present request.
+    pub(super) asked: u32,
 }
 
 impl ScriptedLog {
@@ -132,39 +134,70 @@ type Script = dyn FnMut(&mut ScriptedLog, &Request<'_>) + Send;
 /// The log, and the script that runs before each read, read index and submit.
 type SharedScript = Arc<Mutex<(ScriptedLog, Box<Script>)>>;
 
+#[derive(Clone)]
+struct ScriptedNode {
+    id: NodeId,
+    leader: NodeId,
+    /// The addresses of all nodes.
+    list: String,
+    shared: SharedScript,
+}
+
 /// Opens a new copy on a node with this log. The node reports no released index and no stored state.
 pub(super) fn open_copy(
     log: ScriptedLog,
     script: impl FnMut(&mut ScriptedLog, &Request<'_>) + Send + 'static,
 ) -> Replicated<KeyValueStore> {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let members = vec![(NodeId(1), listener.local_addr().unwrap().into())];
+    open_copy_among(1, NodeId(1), log, script)
+}
+
+/// Like [`open_copy`], with this many nodes.
+pub(super) fn open_copy_among(
+    nodes: u32,
+    leader: NodeId,
+    log: ScriptedLog,
+    script: impl FnMut(&mut ScriptedLog, &Request<'_>) + Send + 'static,
+) -> Replicated<KeyValueStore> {
+    let listeners = Vec::from_iter((1..=nodes).map(|id| (NodeId(id), TcpListener::bind("127.0.0.1:0").unwrap())));
+    let addresses = Vec::from_iter(listeners.iter().map(|(id, listener)| (*id, listener.local_addr().unwrap())));
+    let list = Vec::from_iter(addresses.iter().map(|(id, address)| format!("{id}={address}"))).join(",");
     let shared: SharedScript = Arc::new(Mutex::new((log, Box::new(script))));
-    std::thread::spawn(move || {
-        // A copy has one connection for reads, and one for submits.
-        for stream in listener.incoming().take(2) {
-            let shared = Arc::clone(&shared);
-            std::thread::spawn(move || serve(stream.unwrap(), &shared));
-        }
-    });
+    for (id, listener) in listeners {
+        let node = ScriptedNode { id, leader, list: list.clone(), shared: Arc::clone(&shared) };
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let node = node.clone();
+                std::thread::spawn(move || serve(stream.unwrap(), &node));
+            }
+        });
+    }
+    let members = addresses.into_iter().map(|(id, address)| (id, address.into())).collect();
     let options =
         ClientOptions { deadline: PATIENCE, connect_timeout: PATIENCE, ..ClientOptions::new(CLUSTER, members) };
     Replicated::open(options, SHARD, KeyValueStore::default(), None).unwrap()
 }
 
 /// Answers requests until the connection ends.
-fn serve(mut stream: TcpStream, shared: &SharedScript) -> std::io::Result<()> {
+fn serve(mut stream: TcpStream, node: &ScriptedNode) -> std::io::Result<()> {
+    let ScriptedNode { id, leader, list, shared } = node;
     let Greeting::Hello(hello) = Greeting::decode(&read_frame(&mut stream)?).unwrap() else { panic!("no hello") };
     let origin = Origin { founding: FoundingId::new(1), ..Origin::UNKNOWN };
     let extensions = Extensions { origin, ..Extensions::CLIENT };
-    let welcome = Welcome { node: NodeId(1), store: StoreId(1), lane: hello.lane, lanes: 1, shards: 4, extensions };
+    let welcome = Welcome { node: *id, store: StoreId(1), lane: hello.lane, lanes: 1, shards: 4, extensions };
     stream.write_all(&Greeting::Welcome(welcome).encode())?;
-    let list = format!("1={}", stream.local_addr()?);
-    stream.write_all(&frame_of(&Reply::Addresses { request: 0, list: &list }, list.as_bytes()))?;
+    stream.write_all(&frame_of(&Reply::Addresses { request: 0, list }, list.as_bytes()))?;
     loop {
         let frame = read_frame(&mut stream)?;
         for request in decode_requests(&frame).unwrap() {
             let (log, script) = &mut *shared.lock().unwrap();
+            log.asked = id.0;
+            if let Request::Submit(submit) = &request
+                && id != leader
+            {
+                let outcome = Outcome::NotLeader { leader: Some(*leader) };
+                stream.write_all(&frame_of(&Reply::Outcome { request: submit.request, outcome }, &[]))?;
+                continue;
+            }
             if matches!(request, Request::Read { .. } | Request::ReadIndex { .. } | Request::Submit(_)) {
                 script(log, &request);
             }
