@@ -16,6 +16,9 @@ const SLOW_SHARE: u64 = 16;
 /// The number of slow commits beyond that share which exceeds the budget.
 const EXCESS_MAX: u64 = 3;
 
+/// The budget of this time may be spent at once. Without that, the jitter of many commits would often exceed it.
+const BURST_TIME: Duration = Duration::from_millis(100);
+
 /// The share by which a longer commit raises the usual time, as a divisor. A shorter commit lowers it a ninth as much.
 const USUAL_STEP: u64 = 8;
 
@@ -29,7 +32,7 @@ const RATE_MAX: u64 = 1 << 36;
 /// The rate doubles after this time, and after these bytes or those of two seconds. Slow work needs longer to show what
 /// it does to the commits.
 const DOUBLING_TIME: Duration = Duration::from_millis(250);
-const DOUBLING_BYTES: u64 = 32 << 20;
+const DOUBLING_BYTES: u64 = 16 << 20;
 
 /// The time that a lower rate gets to take effect.
 const SETTLING_TIME: Duration = Duration::from_millis(10);
@@ -57,11 +60,14 @@ pub(crate) struct CommitBudget {
     usual_ns: u64,
     /// The slow commits beyond their share, times [`SLOW_SHARE`].
     excess: u64,
+    /// About the number of commits within the last [`BURST_TIME`], as of `counted_at`.
+    recent: f64,
+    counted_at: Time,
 }
 
 impl CommitBudget {
     /// Notes a commit, and returns whether bulk work must yield.
-    pub(crate) fn record(&mut self, took: Duration, has_bulk: bool) -> bool {
+    pub(crate) fn record(&mut self, now: Time, took: Duration, has_bulk: bool) -> bool {
         let took_ns = took.as_nanos() as u64;
         let step_ns = self.usual_ns / USUAL_STEP;
         if step_ns == 0 {
@@ -72,21 +78,23 @@ impl CommitBudget {
             // The load has become lighter.
             self.usual_ns -= step_ns / 9;
         }
-        self.spend(1, u64::from(has_bulk && took_ns > 2 * self.usual_ns))
+        self.spend(now, 1, u64::from(has_bulk && took_ns > 2 * self.usual_ns))
     }
 
     /// Notes many commits, and returns whether bulk work must yield.
-    pub(crate) fn record_all(&mut self, commits: &Histogram, has_bulk: bool) -> bool {
+    pub(crate) fn record_all(&mut self, now: Time, commits: &Histogram, has_bulk: bool) -> bool {
         if let Some(usual) = commits.quantile(0.9).filter(|_| self.usual_ns == 0 || !has_bulk) {
             self.usual_ns = usual.as_nanos() as u64;
         }
         let slow = if has_bulk { commits.count_above(Duration::from_nanos(2 * self.usual_ns)) } else { 0 };
-        self.spend(commits.count(), slow)
+        self.spend(now, commits.count(), slow)
     }
 
-    fn spend(&mut self, commits: u64, slow: u64) -> bool {
+    fn spend(&mut self, now: Time, commits: u64, slow: u64) -> bool {
+        let passed = now.since(core::mem::replace(&mut self.counted_at, now));
+        self.recent = (self.recent + commits as f64) / (1.0 + passed.div_duration_f64(BURST_TIME));
         self.excess = self.excess.saturating_add(slow.saturating_mul(SLOW_SHARE)).saturating_sub(commits);
-        let is_exceeded = self.excess >= EXCESS_MAX * SLOW_SHARE;
+        let is_exceeded = self.excess >= EXCESS_MAX * SLOW_SHARE + self.recent as u64;
         if is_exceeded {
             self.excess = 0;
         }
@@ -204,7 +212,7 @@ mod tests {
         let mut budget = CommitBudget::default();
         let mut pace = BulkPace::default();
         for _ in 0..100 {
-            budget.record(USUAL, false);
+            budget.record(Time(0), USUAL, false);
         }
         let mut moved = 0;
         let mut slow = 0;
@@ -218,7 +226,7 @@ mod tests {
             if step % (4000 / commits_a_second) == 0 {
                 let took = time_of(step / (4000 / commits_a_second), pace.rate);
                 slow += counts * u64::from(took > 2 * USUAL);
-                if budget.record(took, !pace.is_slowest()) {
+                if budget.record(now, took, !pace.is_slowest()) {
                     pace.give_way(now, 0);
                 }
             }
@@ -235,10 +243,18 @@ mod tests {
     }
 
     #[test]
+    fn bursts_of_slow_commits_within_the_budget_do_not_hold_the_work_back() {
+        assert_eq!(run(2000, |number, _| if number % 200 < 8 { 50 * USUAL } else { USUAL }).0, 1000);
+    }
+
+    #[test]
     fn rate_stays_below_that_which_slows_the_commits() {
         for limit in [60, 400] {
             let (rate, slow) = run(2000, |_, rate| if rate > limit * MIB { 5 * USUAL } else { USUAL });
-            assert!((limit / 2..limit).contains(&rate) && slow <= 1, "{limit}: {rate} MiB/s, {slow} % slow");
+            assert!(
+                (limit / 2..limit).contains(&rate) && slow * SLOW_SHARE <= 100,
+                "{limit}: {rate} MiB/s, {slow} % slow"
+            );
         }
     }
 
@@ -287,9 +303,14 @@ mod tests {
             commits
         };
         let mut budget = CommitBudget::default();
-        assert!(!budget.record_all(&commits(0), true));
-        assert!((0..100).all(|_| !budget.record_all(&commits(10), true)));
-        assert!(budget.record_all(&commits(13), true));
-        assert!(!budget.record_all(&commits(160), false) && !budget.record_all(&commits(160), true));
+        let mut now = Time(0);
+        let mut exceeds = |slow, has_bulk| {
+            now = now.plus(Duration::from_secs(1));
+            budget.record_all(now, &commits(slow), has_bulk)
+        };
+        assert!(!exceeds(0, true));
+        assert!((0..100).all(|_| !exceeds(10, true)));
+        assert!(exceeds(14, true));
+        assert!(!exceeds(160, false) && !exceeds(160, true));
     }
 }

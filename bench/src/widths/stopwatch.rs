@@ -156,6 +156,7 @@ impl RunningCommand {
         self.finish()
     }
 
+    #[expect(clippy::zombie_processes, reason = "wait4 waits for the child")]
     fn finish(mut self) -> Result<StepCost, CommandError> {
         let mut child = self.child.take().expect("the command runs");
         let mut errors = String::new();

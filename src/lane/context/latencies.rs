@@ -58,7 +58,7 @@ pub(crate) struct CatchUpPace {
 impl CatchUpPace {
     fn on_commit(&mut self, now: Time, took: Duration) {
         self.committed_at = Some(now);
-        if self.budget.record(took, self.is_running && !self.pace.is_slowest()) {
+        if self.budget.record(now, took, self.is_running && !self.pace.is_slowest()) {
             // The rounds for the log's growth are not paced.
             self.pace.give_way(now, 0);
         }

@@ -155,7 +155,7 @@ impl WatchedLane {
         };
         let commits = all.since(&core::mem::replace(&mut self.commits, *all));
         let before = self.log_end.replace((now, report.log_end_bytes));
-        let is_slow = self.budget.record_all(&commits, has_bulk && before.is_some());
+        let is_slow = self.budget.record_all(now, &commits, has_bulk && before.is_some());
         let growth = |(at, end)| report.log_end_bytes.saturating_sub(end) as f64 / now.since(at).as_secs_f64();
         (is_slow, before.filter(|_| commits.count() > 0).map_or(0.0, growth) as u64)
     }
