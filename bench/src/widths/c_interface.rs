@@ -11,7 +11,7 @@ use plimsoll::local::Cluster;
 use plimsoll::local::program::CommandError;
 use plimsoll::types::NodeId;
 
-use super::interfaces::{IN_FLIGHT, PATIENCE, RECORD};
+use super::{IN_FLIGHT, PATIENCE, RECORD};
 
 const PATIENCE_US: u64 = PATIENCE.as_micros() as u64;
 

@@ -1,7 +1,6 @@
 //! The steps of the interfaces for programs: Rust, tokio, the store and Kafka.
 
 use std::process::Command;
-use std::time::Duration;
 
 use plimsoll::client::{AsyncClient, ClientOptions, Reader, Writer};
 use plimsoll::config::{Config, TopicConfig};
@@ -13,15 +12,7 @@ use tokio::task::JoinSet;
 
 use super::records::{roomy, start};
 use super::stopwatch::run_to_end;
-use super::{WidthRound, c_interface};
-
-pub(super) const RECORD: [u8; 4096] = [7; 4096];
-
-/// The records that a program has in flight.
-pub(super) const IN_FLIGHT: u64 = 256;
-
-/// The longest wait for a commit or a record.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+use super::{IN_FLIGHT, PATIENCE, RECORD, WidthRound, c_interface};
 
 /// The store's writes have one value each, and replace the values of these keys in turn.
 const VALUE_BYTES: usize = 256 << 10;

@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use clap::Args;
 use plimsoll::local::Cluster;
@@ -23,6 +24,15 @@ use crate::catch_up::check_cluster;
 
 /// The length of a line of the input, with its line feed.
 const LINE_BYTES: usize = 128;
+
+/// The record that the libraries write.
+const RECORD: [u8; 4096] = [7; 4096];
+
+/// The records that a program has in flight.
+const IN_FLIGHT: u64 = 256;
+
+/// The longest wait for a commit or a record.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {

@@ -7,9 +7,8 @@ use plimsoll::local::program::CommandError;
 use plimsoll::local::{Cluster, ClusterOptions};
 use plimsoll::types::NodeId;
 
-use super::WidthRound;
-use super::interfaces::PATIENCE;
 use super::stopwatch::{RunningCommand, StepCost, configured, plimsoll};
+use super::{PATIENCE, WidthRound};
 
 /// Returns the options of logs that hold the input twice.
 pub(super) fn roomy(mib: u64) -> ClusterOptions {
