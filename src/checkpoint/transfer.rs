@@ -13,10 +13,11 @@ use std::io::{self, ErrorKind, Read, Take};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::thread::{self, ScopedJoinHandle};
+use std::thread::JoinHandle;
 
 use super::{AtPath as _, Checkpoint, CheckpointFile, CheckpointStore, FileChecksum, Manifest};
 use super::{create_private, is_own, remove, write_manifest};
+use crate::os::thread;
 
 /// Directory of a transfer that is not complete.
 const FETCHED: &str = "fetched.unfinished";
@@ -49,8 +50,8 @@ pub(crate) struct CheckpointTransfer<'a> {
 }
 
 /// Reads a part while it is being written.
-struct GrowingPart<'a> {
-    path: &'a Path,
+struct GrowingPart {
+    path: PathBuf,
     file: Option<Take<File>>,
     /// The lengths that the part reaches, and the last of them.
     lengths: Receiver<u64>,
@@ -144,23 +145,21 @@ impl<'a> CheckpointTransfer<'a> {
     /// Calls `write` to complete the part of a missing file, and returns its result. `write` reports each new length of
     /// the part, so that another thread can verify the part meanwhile.
     pub(crate) fn fill<T>(&mut self, at: usize, write: impl FnOnce(&dyn Fn(u64)) -> io::Result<T>) -> io::Result<T> {
-        let file = &self.parts.manifest.files[at];
+        let file = self.parts.manifest.files[at].clone();
         // The source would not wait while the beginning of a long part is verified.
         let FileOrigin::Part { name, is_resumed: false } = &self.origins[at] else { return write(&|_| {}) };
         let (grown, lengths) = sync_channel(UNVERIFIED_WRITES_MAX);
-        let part = GrowingPart { path: &self.parts.path.join(name), file: None, lengths, len_bytes: 0 };
-        thread::scope(|scope| {
-            let verifier = thread::Builder::new().spawn_scoped(scope, || file.matches(part, &mut |_| true));
-            let written = write(&|len_bytes| {
-                let _ = grown.send(len_bytes);
-            });
-            drop(grown);
-            // After any other outcome, `finish` reads the file itself.
-            if let Ok(Ok(Ok(true))) = verifier.map(ScopedJoinHandle::join) {
-                self.verified.insert(name.to_owned());
-            }
-            written
-        })
+        let part = GrowingPart { path: self.parts.path.join(name), file: None, lengths, len_bytes: 0 };
+        let verifier = thread::spawn("verify-part", move || file.matches(part, &mut |_| true));
+        let written = write(&|len_bytes| {
+            let _ = grown.send(len_bytes);
+        });
+        drop(grown);
+        // After any other outcome, `finish` reads the file itself.
+        if let Ok(Ok(Ok(true))) = verifier.map(JoinHandle::join) {
+            self.verified.insert(name.to_owned());
+        }
+        written
     }
 
     /// Verifies all files, once the missing ones are durable, and adopts the checkpoint. Deletes damaged parts, and
@@ -212,14 +211,14 @@ impl<'a> CheckpointTransfer<'a> {
     }
 }
 
-impl Read for GrowingPart<'_> {
+impl Read for GrowingPart {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(file) = self.file.as_mut().filter(|file| file.limit() > 0) {
                 return file.read(bytes);
             }
             let Ok(len_bytes) = self.lengths.recv() else { return Ok(0) };
-            let file = self.file.take().map_or_else(|| File::open(self.path), |file| Ok(file.into_inner()))?;
+            let file = self.file.take().map_or_else(|| File::open(&self.path), |file| Ok(file.into_inner()))?;
             self.file = Some(file.take(len_bytes - core::mem::replace(&mut self.len_bytes, len_bytes)));
         }
     }

@@ -1,5 +1,5 @@
-//! Runs the [pace of bulk work](crate::types::pace) in whole lanes. A follower catches up through the leader's only port,
-//! which the commits with the third node also need.
+//! Runs the [pace of bulk work](crate::types::pace) in whole lanes. A follower catches up through the leader's only
+//! port, which the commits with the third node also need.
 #![allow(clippy::unwrap_used)]
 
 use super::bandwidth::{BULK_SHARD, BandwidthPlan, RECORD_BYTES};

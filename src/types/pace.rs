@@ -22,8 +22,8 @@ const BURST_TIME: Duration = Duration::from_millis(100);
 /// The share by which a longer commit raises the usual time, as a divisor. A shorter commit lowers it a ninth as much.
 const USUAL_STEP: u64 = 8;
 
-/// The lowest rate in bytes a second. Work that has never been four times as fast is on a *narrow* link or disk, and goes
-/// down to a quarter of its highest rate.
+/// The lowest rate in bytes a second. Work that has never been four times as fast is on a *narrow* link or disk, and
+/// goes down to a quarter of its highest rate.
 const RATE_MIN: u64 = 16 << 20;
 
 /// No device reaches this rate.
@@ -263,7 +263,8 @@ mod tests {
         assert_eq!(run(2000, |_, _| 10 * USUAL).0, 1000);
     }
 
-    /// Returns the lowest KiB a second of work that has run at `real` for a while, and has then yielded again and again.
+    /// Returns the lowest KiB a second of work that has run at `real` for a while, and has then yielded again and
+    /// again.
     fn lowest_rate(mut pace: BulkPace, real: u64, needed: u64) -> u64 {
         let mut now = Time(1_000_000_000);
         let mut lowest = u64::MAX;

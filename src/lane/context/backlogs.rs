@@ -41,12 +41,12 @@ pub(crate) struct PeerCatchUp {
     pub(crate) owed_until: u64,
     pub(crate) meter: TransferMeter,
     /// The end of the log when the catch-up began.
-    pub(crate) first_end: Option<LogEnd>,
+    pub(crate) first_end: Option<WrittenEnd>,
 }
 
 /// The end of a log, as an offset and as the length of the records that were written.
 #[derive(Clone, Copy)]
-pub(crate) struct LogEnd {
+pub(crate) struct WrittenEnd {
     pub(crate) offset: u64,
     pub(crate) record_bytes: u64,
 }
@@ -98,9 +98,9 @@ impl PeerCatchUp {
         }
     }
 
-    /// Estimates the bytes that the peer lacks from an offset on. Small commits lengthen the log mostly by padding, which
-    /// is not sent.
-    pub(crate) fn left_bytes(&mut self, offset: u64, end: LogEnd) -> u64 {
+    /// Estimates the bytes that the peer lacks from an offset on. Small commits lengthen the log mostly by padding,
+    /// which is not sent.
+    pub(crate) fn left_bytes(&mut self, offset: u64, end: WrittenEnd) -> u64 {
         let first = *self.first_end.get_or_insert(end);
         let grown_bytes = end.offset.saturating_sub(first.offset).max(1);
         let unsent_share = end.offset.saturating_sub(offset.max(first.offset)) as f64 / grown_bytes as f64;

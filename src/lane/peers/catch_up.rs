@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use crate::lane::Platform;
 use crate::lane::context::Context;
-use crate::lane::context::backlogs::{CatchUps, LogEnd, Queued, ROUND_BYTES, ROUND_BYTES_MAX};
+use crate::lane::context::backlogs::{CatchUps, Queued, ROUND_BYTES, ROUND_BYTES_MAX, WrittenEnd};
 use crate::lane::context::outbox::Pass;
 use crate::lane::context::window::WindowUser;
 use crate::lane::shard::Shard;
@@ -111,7 +111,7 @@ fn look<P: Platform>(shards: &mut [Shard], cx: &mut Context<P>, slot: usize) -> 
     peer.owed_bytes = (peer.owed_bytes + grown + grown / 2).min(OWED_BYTES_MAX);
     peer.is_needed = survey.is_needed;
     let left_bytes =
-        peer.left_bytes(survey.oldest.offset, LogEnd { offset: end, record_bytes: cx.log.writer().record_bytes() });
+        peer.left_bytes(survey.oldest.offset, WrittenEnd { offset: end, record_bytes: cx.log.writer().record_bytes() });
     peer.meter.note(cx.now, 0, left_bytes);
     if cx.now < peer.surveyed_at && shards.len() > 1 && !survey.is_awaited {
         return peer.surveyed_at;

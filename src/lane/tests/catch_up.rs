@@ -2,7 +2,7 @@
 
 use super::trio::{TIMEOUT, Trio};
 use super::*;
-use crate::lane::context::backlogs::LogEnd;
+use crate::lane::context::backlogs::WrittenEnd;
 use crate::raft::Message;
 
 const MIB: usize = 1 << 20;
@@ -197,7 +197,7 @@ fn padding_of_small_commits_does_not_count_as_the_rest_of_a_catch_up() {
         (0..commits).for_each(|_| write_slowly(trio, 0, b"small"));
         let context = &mut trio.lanes[0].context;
         let writer = context.log.writer();
-        let end = LogEnd { offset: writer.end_offset(), record_bytes: writer.record_bytes() };
+        let end = WrittenEnd { offset: writer.end_offset(), record_bytes: writer.record_bytes() };
         (end.offset, context.catch_ups.peers[1].left_bytes(0, end))
     };
     let (end, rest) = rest_after(&mut trio, 1);
