@@ -86,8 +86,8 @@ impl CommitBudget {
         if let Some(usual) = commits.quantile(0.9).filter(|_| self.usual_ns == 0 || !has_bulk) {
             self.usual_ns = usual.as_nanos() as u64;
         }
-        let slow = if has_bulk { commits.count_above(Duration::from_nanos(2 * self.usual_ns)) } else { 0 };
-        self.spend(now, commits.count(), slow)
+        // Commits without bulk work may be all since a node's start, which would allow a huge burst.
+        has_bulk && self.spend(now, commits.count(), commits.count_above(Duration::from_nanos(2 * self.usual_ns)))
     }
 
     fn spend(&mut self, now: Time, commits: u64, slow: u64) -> bool {
