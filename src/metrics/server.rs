@@ -109,9 +109,7 @@ impl Server {
         lanes_on: Vec<usize>,
         https: Option<HttpsGuard>,
     ) -> io::Result<Server> {
-        let mut server = Server::start_early(listener, limits, lanes_on, https)?;
-        server.serve(registry);
-        Ok(server)
+        Server::start_with(listener, Some(registry), limits, lanes_on, https)
     }
 
     /// Starts the server of a node that is starting. It answers checks of the health at once. Other requests wait for
@@ -122,9 +120,20 @@ impl Server {
         lanes_on: Vec<usize>,
         https: Option<HttpsGuard>,
     ) -> io::Result<Server> {
+        Server::start_with(listener, None, limits, lanes_on, https)
+    }
+
+    fn start_with(
+        listener: TcpListener,
+        registry: Option<MetricRegistry>,
+        limits: ServerLimits,
+        lanes_on: Vec<usize>,
+        https: Option<HttpsGuard>,
+    ) -> io::Result<Server> {
         listener.set_nonblocking(true)?;
-        let (registry, served) = oneshot::channel();
+        let (sender, served) = oneshot::channel();
         let address = listener.local_addr()?;
+        let is_starting = registry.is_none();
         let (stop, running) = watch::channel(());
         let (report, started) = std::sync::mpsc::channel();
         let thread = crate::os::thread::spawn("admin", move || {
@@ -132,7 +141,7 @@ impl Server {
             let serve = async {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let _ = report.send(Ok(()));
-                let site = Rc::new(HttpSite::new(limits, https));
+                let site = Rc::new(HttpSite::new(limits, https, is_starting));
                 spawn_local(Rc::clone(&site).accept(listener));
                 spawn_local(site.respond(served, stop.clone()));
                 stop.closed().await;
@@ -141,7 +150,10 @@ impl Server {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let _ = report.send(runtime.and_then(|runtime| LocalSet::new().block_on(&runtime, serve)));
         })?;
-        let server = Server { thread: Some((running, thread)), address, registry: Some(registry) };
+        let mut server = Server { thread: Some((running, thread)), address, registry: Some(sender) };
+        if let Some(registry) = registry {
+            server.serve(registry);
+        }
         started.recv().map_err(io::Error::other)?.map(|()| server)
     }
 
@@ -190,14 +202,14 @@ enum HttpPhase {
 }
 
 impl HttpSite {
-    fn new(limits: ServerLimits, https: Option<HttpsGuard>) -> HttpSite {
+    fn new(limits: ServerLimits, https: Option<HttpsGuard>, is_starting: bool) -> HttpSite {
         HttpSite {
             limits,
             https,
             connections: RefCell::default(),
             waiting: RefCell::default(),
             has_waiting: Notify::new(),
-            is_starting: Cell::new(true),
+            is_starting: Cell::new(is_starting),
         }
     }
 
