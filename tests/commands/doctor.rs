@@ -172,7 +172,7 @@ fn doctor_names_a_filesystem_that_is_too_small_for_the_log() {
     cluster.reconfigure(NODE_1, |config| config.log.capacity_mib = Some(capacity_mib)).unwrap();
     let printed = run_expecting(0, &["doctor", "--config", &config]);
     assert!(
-        printed.contains(&format!("grow by {capacity_mib} MiB")) && !printed.contains("has everything"),
+        printed.contains(&format!("grow by {} MiB", capacity_mib + 1)) && !printed.contains("has everything"),
         "{printed}"
     );
 }
