@@ -27,7 +27,7 @@ pub(crate) struct CardProblem {
 
 const VENDOR_INTEL: &str = "0x8086";
 
-/// The device ids of Intel's Ethernet 800 series. The id 0x1889 is that of the virtual functions.
+/// The device ids of Intel's Ethernet 800 series. Its virtual functions have the id 0x1889.
 const ICE_MODELS: [RangeInclusive<u16>; 10] = [
     0x0dbd..=0x0dbd,
     0x0dcd..=0x0dcd,
