@@ -8,24 +8,18 @@
 //! so the part of such a file is named after its source.
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Take};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::mpsc::{Receiver, sync_channel};
-use std::thread::JoinHandle;
 
 use super::{AtPath as _, Checkpoint, CheckpointFile, CheckpointStore, FileChecksum, Manifest};
 use super::{create_private, is_own, remove, write_manifest};
-use crate::os::thread;
 
 /// Directory of a transfer that is not complete.
 const FETCHED: &str = "fetched.unfinished";
 
 const WHOLE: &str = "whole";
-
-/// The writes by which a part may be ahead of its verification.
-const UNVERIFIED_WRITES_MAX: usize = 32;
 
 /// The place from which a transfer takes a file.
 enum FileOrigin {
@@ -45,17 +39,6 @@ pub(crate) struct CheckpointTransfer<'a> {
     parts: Checkpoint,
     /// The origin of each listed file.
     origins: Vec<FileOrigin>,
-    /// The parts that have matched their checksums while they arrived.
-    verified: HashSet<String>,
-}
-
-/// Reads a part while it is being written.
-struct GrowingPart {
-    path: PathBuf,
-    file: Option<Take<File>>,
-    /// The lengths that the part reaches, and the last of them.
-    lengths: Receiver<u64>,
-    len_bytes: u64,
 }
 
 /// The result of [`CheckpointTransfer::finish`].
@@ -133,33 +116,13 @@ impl<'a> CheckpointTransfer<'a> {
             }
         }
         write_manifest(&directory, &manifest.encode())?;
-        Ok(CheckpointTransfer { store, parts: Checkpoint::open(directory)?, origins, verified: HashSet::new() })
+        Ok(CheckpointTransfer { store, parts: Checkpoint::open(directory)?, origins })
     }
 
     /// Returns each file that the node lacks: its position in the manifest, its length, and the path of its part.
     pub(crate) fn missing(&self) -> impl Iterator<Item = (usize, u64, PathBuf)> {
         let files = self.parts.manifest.files.iter().zip(&self.origins).enumerate();
         files.filter_map(|(at, (file, origin))| Some((at, file.len_bytes, self.parts.path.join(origin.part()?))))
-    }
-
-    /// Calls `write` to complete the part of a missing file, and returns its result. `write` reports each new length of
-    /// the part, so that another thread can verify the part meanwhile.
-    pub(crate) fn fill<T>(&mut self, at: usize, write: impl FnOnce(&dyn Fn(u64)) -> io::Result<T>) -> io::Result<T> {
-        let file = self.parts.manifest.files[at].clone();
-        // The source would not wait while the beginning of a long part is verified.
-        let FileOrigin::Part { name, is_resumed: false } = &self.origins[at] else { return write(&|_| {}) };
-        let (grown, lengths) = sync_channel(UNVERIFIED_WRITES_MAX);
-        let part = GrowingPart { path: self.parts.path.join(name), file: None, lengths, len_bytes: 0 };
-        let verifier = thread::spawn("verify-part", move || file.matches(part, &mut |_| true));
-        let written = write(&|len_bytes| {
-            let _ = grown.send(len_bytes);
-        });
-        drop(grown);
-        // After any other outcome, `finish` reads the file itself.
-        if let Ok(Ok(Ok(true))) = verifier.map(JoinHandle::join) {
-            self.verified.insert(name.to_owned());
-        }
-        written
     }
 
     /// Verifies all files, once the missing ones are durable, and adopts the checkpoint. Deletes damaged parts, and
@@ -204,23 +167,7 @@ impl<'a> CheckpointTransfer<'a> {
                 placed => placed?,
             },
         }
-        if origin.part().is_some_and(|name| self.verified.contains(name)) {
-            return Ok(None);
-        }
         file.find_damage(whole, &mut |_| true)
-    }
-}
-
-impl Read for GrowingPart {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if let Some(file) = self.file.as_mut().filter(|file| file.limit() > 0) {
-                return file.read(bytes);
-            }
-            let Ok(len_bytes) = self.lengths.recv() else { return Ok(0) };
-            let file = self.file.take().map_or_else(|| File::open(&self.path), |file| Ok(file.into_inner()))?;
-            self.file = Some(file.take(len_bytes - core::mem::replace(&mut self.len_bytes, len_bytes)));
-        }
     }
 }
 

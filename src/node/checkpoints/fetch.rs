@@ -216,19 +216,15 @@ impl Fetcher {
         {
             return Err(invalid(error));
         }
-        let mut transfer =
+        let transfer =
             CheckpointTransfer::begin(&self.store, &manifest, &format!("from-node-{peer}-{tag}"), &self.distrusted)?;
         self.begun_bytes.store(manifest.files.iter().map(|file| file.len_bytes).sum(), Ordering::Relaxed);
         let mut later_bytes: u64 = transfer.missing().map(|(_, len_bytes, _)| len_bytes).sum();
-        for (at, len_bytes, path) in Vec::from_iter(transfer.missing()) {
+        for (at, len_bytes, path) in transfer.missing() {
             later_bytes -= len_bytes;
-            let is_fetched = transfer.fill(at, |grown| {
-                source.fetch_file(at as u32 + 1, len_bytes, &path, &mut |piece| {
-                    grown(len_bytes - piece.left_bytes);
-                    pause(FetchedPiece { left_bytes: piece.left_bytes + later_bytes, ..piece })
-                })
-            })?;
-            if !is_fetched {
+            let mut pause =
+                |piece: FetchedPiece| pause(FetchedPiece { left_bytes: piece.left_bytes + later_bytes, ..piece });
+            if !source.fetch_file(at as u32 + 1, len_bytes, &path, &mut pause)? {
                 return Ok(Attempt::Stopped);
             }
         }
