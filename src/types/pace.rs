@@ -13,11 +13,11 @@ use super::{Histogram, Time};
 /// One in this many commits may be slow.
 const SLOW_SHARE: u64 = 16;
 
-/// The number of slow commits beyond that share which exceeds the budget.
+/// The least number of slow commits beyond that share which exceeds the budget.
 const EXCESS_MAX: u64 = 3;
 
 /// The budget of this time may be spent at once. Without that, the jitter of many commits would often exceed it.
-const BURST_TIME: Duration = Duration::from_millis(100);
+const BURST_TIME: Duration = Duration::from_millis(64);
 
 /// The share by which a longer commit raises the usual time, as a divisor. A shorter commit lowers it a ninth as much.
 const USUAL_STEP: u64 = 8;
@@ -29,8 +29,8 @@ const RATE_MIN: u64 = 16 << 20;
 /// No device reaches this rate.
 const RATE_MAX: u64 = 1 << 36;
 
-/// The rate doubles after this time, and after these bytes or those of two seconds. Slow work needs longer to show what
-/// it does to the commits.
+/// The rate doubles when the work has run for this time and moved these bytes, and at least every two seconds. Slow
+/// work needs longer to show what it does to the commits.
 const DOUBLING_TIME: Duration = Duration::from_millis(250);
 const DOUBLING_BYTES: u64 = 16 << 20;
 
@@ -94,7 +94,7 @@ impl CommitBudget {
         let passed = now.since(core::mem::replace(&mut self.counted_at, now));
         self.recent = (self.recent + commits as f64) / (1.0 + passed.div_duration_f64(BURST_TIME));
         self.excess = self.excess.saturating_add(slow.saturating_mul(SLOW_SHARE)).saturating_sub(commits);
-        let is_exceeded = self.excess >= EXCESS_MAX * SLOW_SHARE + self.recent as u64;
+        let is_exceeded = self.excess >= (EXCESS_MAX * SLOW_SHARE).max(self.recent as u64);
         if is_exceeded {
             self.excess = 0;
         }
@@ -251,10 +251,7 @@ mod tests {
     fn rate_stays_below_that_which_slows_the_commits() {
         for limit in [60, 400] {
             let (rate, slow) = run(2000, |_, rate| if rate > limit * MIB { 5 * USUAL } else { USUAL });
-            assert!(
-                (limit / 2..limit).contains(&rate) && slow * SLOW_SHARE <= 100,
-                "{limit}: {rate} MiB/s, {slow} % slow"
-            );
+            assert!((limit / 2..limit).contains(&rate) && slow <= 1, "{limit}: {rate} MiB/s, {slow} % slow");
         }
     }
 
@@ -311,7 +308,7 @@ mod tests {
         };
         assert!(!exceeds(0, true));
         assert!((0..100).all(|_| !exceeds(10, true)));
-        assert!(exceeds(14, true));
+        assert!(exceeds(13, true));
         assert!(!exceeds(160, false) && !exceeds(160, true));
     }
 }
