@@ -93,7 +93,7 @@ pub fn follow(
     }
     while !must_stop() {
         let began = Instant::now();
-        let has_more = match follower.step(LONG_PERIOD) {
+        let has_more = match follower.step(LONG_PERIOD, &must_stop) {
             Ok(has_more) => has_more,
             Err(StepFailure::Dropped(what)) => follower.break_off(&what),
             Err(StepFailure::Passing(what)) => follower.problems.report(what),
@@ -165,7 +165,7 @@ impl BackupFollower {
     }
 
     /// Adds a step if there is any news, or the last step is `idle_max` old. Returns whether more entries wait.
-    fn step(&mut self, idle_max: Duration) -> Result<bool, StepFailure> {
+    fn step(&mut self, idle_max: Duration, must_stop: &dyn Fn() -> bool) -> Result<bool, StepFailure> {
         self.is_cluster_silent = false;
         if let Some(published) = self.target.find_published(&self.last)? {
             self.on_step(published, 0);
@@ -194,7 +194,7 @@ impl BackupFollower {
         }
         if is_due || has_news {
             let mut step = early.map_or_else(|| OpenStep::after(&self.target, &next.last), Ok)?;
-            let failure = self.copier.copy(&ends, &mut step, &mut next, is_due)?;
+            let failure = self.copier.copy(&ends, &mut step, &mut next, is_due, must_stop)?;
             if ends.doubt.is_some() || ends.are_after(&next.last) {
                 next.clock.iter_mut().for_each(|clock| clock.lag_ms = None);
             }
@@ -262,13 +262,13 @@ impl BackupFollower {
     /// Adds the last steps. Succeeds only if they restore all that was committed before.
     fn catch_up(&mut self) -> Result<(), StepFailure> {
         let began = Instant::now();
-        while self.step(LONG_PERIOD)? {
+        while self.step(LONG_PERIOD, &|| true)? {
             if began.elapsed() >= CATCH_UP {
                 return Err(format!("it has not caught up within {CATCH_UP:?}").into());
             }
         }
         // This step only records until when the follower ran. No commit depends on it.
-        let _ = self.step(Duration::ZERO);
+        let _ = self.step(Duration::ZERO, &|| true);
         self.fulls.look_for_files(&self.last);
         if self.fulls.is_sound(&self.last) { Ok(()) } else { Err("its full backup is not complete".to_owned().into()) }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::backup::series::{LockedSeries, PART_BYTES, PlaceError, STEP_BYTES_MAX, StepSummary, StepWriter};
 use crate::backup::{BackupError, check_entries};
+use crate::client::overview::gate::BulkGate;
 use crate::client::{Client, ClientError, ClientOptions, after};
 use crate::config::Config;
 use crate::types::{ClusterLevel, EntryId, Index, NodeId, NodeSet, ShardId};
@@ -126,12 +127,16 @@ pub(super) struct StepCopier {
     moved: BTreeSet<usize>,
     next_base: usize,
     pub(super) idle: IdleShards,
+    /// Paces the reads of a backlog.
+    gate: BulkGate,
 }
 
 impl StepCopier {
     pub(super) fn new(config: &Config) -> StepCopier {
         let options = ClientOptions { deadline: DEADLINE, ..config.client_options() };
+        let watched = options.clone();
         StepCopier {
+            gate: BulkGate::new(move || watched.clone()),
             options,
             client: None,
             own: config.node_id(),
@@ -212,6 +217,7 @@ impl StepCopier {
         step: &mut OpenStep,
         summary: &mut StepSummary,
         reads_all_charters: bool,
+        must_stop: &dyn Fn() -> bool,
     ) -> Result<Option<StepFailure>, StepFailure> {
         let is_review = Instant::now() >= self.review_at;
         if is_review {
@@ -227,6 +233,10 @@ impl StepCopier {
             if step.last[at] < ends.last[at] {
                 match self.read(ShardId(at as u32), Index(step.last[at]), ends.last[at]) {
                     Ok(piece) => {
+                        // A backup that keeps up reads only short pieces, at the rate of the log's growth.
+                        if piece.0.len() > READ_BYTES as usize / 2 && !must_stop() {
+                            self.gate.pass(piece.0.len());
+                        }
                         step.append(at, piece)?;
                         waiting.push_back(at);
                     }

@@ -57,6 +57,24 @@ fn time_in_a_stall_is_refused() {
 }
 
 #[test]
+fn backup_that_has_fallen_behind_watches_the_commits_while_it_catches_up() {
+    let mut lost = plain("runs-backlog");
+    start(&mut lost);
+    let series = lost.directory().join("series");
+    let follower = follow(&lost, &series, "");
+    append_followed(&lost, &series, "before");
+    signal(&follower, Signal::STOP);
+    append(&lost, &("x".repeat(8191) + "\n").repeat(768));
+    signal(&follower, Signal::CONT);
+    wait_for("the thread that watches the commits", || {
+        let mut threads = fs::read_dir(format!("/proc/{}/task", follower.id())).unwrap().flatten();
+        threads.any(|thread| fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name == "bulk-pace\n"))
+    });
+    append_followed(&lost, &series, "after");
+    assert!(backup::moments(&series, true).unwrap().gaps.is_empty());
+}
+
+#[test]
 fn new_backup_needs_consent_and_overwrites_nothing_in_its_copy() {
     let mut lost = plain("runs-new");
     start(&mut lost);
