@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, StatxFlags};
+use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags, Statx, StatxFlags};
 use rustix::process::{Resource, getrlimit};
 
 use super::direct_io::{AlignedBuffer, disk_error, disk_failure, in_pieces, permanent};
@@ -382,20 +382,24 @@ fn is_in_memory(file: &File) -> io::Result<bool> {
     Ok(i128::from(rustix::fs::fstatfs(file)?.f_type) == TMPFS)
 }
 
+/// `STATX_DIO_READ_ALIGN` of linux/stat.h.
+const READ_ALIGN: StatxFlags = StatxFlags::from_bits_retain(0x2_0000);
+
 /// Returns the smallest direct write to a file. Assumes the largest block if the system does not tell it.
 pub(super) fn required_block(file: &File) -> Result<usize, String> {
-    /// `STATX_DIO_READ_ALIGN` of linux/stat.h.
-    const READ_ALIGN: StatxFlags = StatxFlags::from_bits_retain(0x2_0000);
-    match rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN | READ_ALIGN) {
-        Ok(answer) if answer.stx_mask & StatxFlags::DIOALIGN.bits() != 0 && answer.stx_dio_offset_align != 0 => {
-            // For a file that has shared blocks with a copy, XFS asks for writes of whole blocks. It still accepts
-            // sectors, whose length it reports for reads.
-            let has_reads = answer.stx_mask & READ_ALIGN.bits() != 0 && answer.stx_dio_read_offset_align != 0;
-            let sector_bytes = if has_reads { answer.stx_dio_read_offset_align } else { answer.stx_dio_offset_align };
-            block_for(sector_bytes, answer.stx_dio_mem_align)
-        }
-        _ => Ok(BLOCK_BYTES_MAX),
+    let answer = rustix::fs::statx(file, c"", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN | READ_ALIGN);
+    answer.map_or(Ok(BLOCK_BYTES_MAX), |answer| reported_block(&answer))
+}
+
+fn reported_block(answer: &Statx) -> Result<usize, String> {
+    if answer.stx_mask & StatxFlags::DIOALIGN.bits() == 0 || answer.stx_dio_offset_align == 0 {
+        return Ok(BLOCK_BYTES_MAX);
     }
+    // For a file that has shared blocks with a copy, XFS asks for writes of whole blocks. It still accepts sectors,
+    // whose length it reports for reads.
+    let has_reads = answer.stx_mask & READ_ALIGN.bits() != 0 && answer.stx_dio_read_offset_align != 0;
+    let sector_bytes = if has_reads { answer.stx_dio_read_offset_align } else { answer.stx_dio_offset_align };
+    block_for(sector_bytes, answer.stx_dio_mem_align)
 }
 
 /// Returns the unit of writes for a filesystem with these alignments.
@@ -453,6 +457,18 @@ mod tests {
         assert_eq!(block_for(3000, 1), Ok(4096));
         assert!(block_for(8192, 4).unwrap_err().contains("sectors of 8192 bytes"));
         assert!(block_for(512, u32::MAX).is_err());
+    }
+
+    #[test]
+    fn file_that_shares_its_blocks_with_a_copy_is_written_in_sectors() {
+        let mut answer = rustix::fs::statx(rustix::fs::CWD, c"/", AtFlags::empty(), StatxFlags::empty()).unwrap();
+        answer.stx_dio_mem_align = 4;
+        answer.stx_dio_offset_align = 16_384;
+        answer.stx_dio_read_offset_align = 512;
+        answer.stx_mask = (StatxFlags::DIOALIGN | READ_ALIGN).bits();
+        assert_eq!(reported_block(&answer), Ok(512));
+        answer.stx_mask = StatxFlags::DIOALIGN.bits();
+        assert!(reported_block(&answer).unwrap_err().contains("sectors of 16384 bytes"));
     }
 
     #[test]

@@ -217,6 +217,26 @@ fn import_needs_room_for_its_log_and_a_filesystem_without_a_size_has_it() {
 }
 
 #[test]
+fn restore_needs_room_for_its_log() {
+    let Some(mounted) = TmpfsMount::mount(40) else { return };
+    let options = ClusterOptions { segment_mib: 8, capacity_mib: 512, ..small(1) };
+    let (_running, source) = on_small_filesystems(1, &[]);
+    let parent = temp_dir();
+    let backup = parent.path().join("backup").display().to_string();
+    assert!(plimsoll(&["backup", &backup, "--config", &source]).output().unwrap().status.success());
+    let mut cluster = configured("restore-room", &options);
+    let data_dir = mounted.0.path().join("node");
+    cluster.reconfigure(NODE_1, |config| config.data_dir.clone_from(&data_dir)).unwrap();
+    let config = cluster.config_path(NODE_1).display().to_string();
+    let restore = || plimsoll(&["restore", &backup, "--config", &config]).output().unwrap();
+    let refused = restore();
+    let (_, errors) = output_texts(&refused);
+    assert!(!refused.status.success() && errors.contains("the logs grow by 513 MiB") && !data_dir.exists(), "{errors}");
+    mounted.grow_to(1024);
+    assert!(restore().status.success());
+}
+
+#[test]
 fn node_names_a_lack_of_inodes() {
     let Some(mounted) = TmpfsMount::mount(1024) else { return };
     let (cluster, config) = on_small_filesystems(1, slice::from_ref(&mounted));

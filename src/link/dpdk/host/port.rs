@@ -32,7 +32,7 @@ const TAP: &str = "net_tap";
 const KERNEL_DRIVERS: [&str; 3] = [AF_PACKET, TAP, "net_pcap"];
 
 /// Returns the properties of a port, if they meet the options.
-fn query(id: u16, wanted: &DpdkPortOptions, options: &DpdkOptions) -> Result<sys::PortInfo, DpdkError> {
+pub(super) fn query(id: u16, wanted: &DpdkPortOptions, options: &DpdkOptions) -> Result<sys::PortInfo, DpdkError> {
     let name = name_of(id);
     let mut info = std::mem::MaybeUninit::<sys::PortInfo>::zeroed();
     // SAFETY: the output points to a local of this type.

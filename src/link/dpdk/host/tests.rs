@@ -110,7 +110,7 @@ fn gate_stays_closed_while_the_driver_disconnects() {
 }
 
 #[test]
-fn port_serves_again_after_the_reset_that_its_driver_requests() {
+fn port_serves_at_its_address_after_the_reset_that_its_driver_requests() {
     let mut options = end("server");
     options.ports[0].device = DpdkDevice::Name("net_null0".to_owned());
     eal::start(&options.eal, 0).unwrap();
@@ -118,8 +118,15 @@ fn port_serves_again_after_the_reset_that_its_driver_requests() {
     for _ in 0..2 {
         wait_for("the link", || seat.host.ports[0].link.load() == PortState::Up && seat.generation() % 2 == 1);
         let before = seat.generation();
-        reset::request(seat.host.ports[0].id);
+        let (id, address) = (seat.host.ports[0].id, seat.host.ports[0].interface.mac.0);
+        // A virtual function may draw a new address at each reset.
+        let drawn = [2, 0, 0, 0, 0, 9];
+        // SAFETY: the port is configured, and the address has six bytes.
+        assert_eq!(unsafe { sys::plimsoll_dpdk_port_keep_address(id, drawn.as_ptr()) }, 0);
+        assert_eq!(port::query(id, &options.ports[0], &options).unwrap().mac, drawn);
+        reset::request(id);
         wait_for("the link has gone down and up", || seat.generation() == before + 2);
+        assert_eq!(port::query(id, &options.ports[0], &options).unwrap().mac, address);
         assert!(seat.receive(0, &mut Vec::with_capacity(64)) > 0);
     }
 }
