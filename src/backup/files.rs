@@ -60,20 +60,28 @@ pub(super) fn copy_checked(
     to: &Path,
     gate: Option<&BulkGate>,
 ) -> Result<(), String> {
-    let from = checkpoint.path().join(&file.name);
+    if copy_matching(file, &checkpoint.path().join(&file.name), to, gate)? {
+        return Ok(());
+    }
+    Err(checkpoint.damage(&format!("{} does not match its checksum", file.name)).to_string())
+}
+
+/// Copies a file durably to a new file. Returns whether it matches its checksum.
+pub(super) fn copy_matching(
+    file: &CheckpointFile,
+    from: &Path,
+    to: &Path,
+    gate: Option<&BulkGate>,
+) -> Result<bool, String> {
     let copy = || {
-        let mut reader = CopyingReader { from: File::open(&from)?, to: open_private(to)? };
+        let mut reader = CopyingReader { from: File::open(from)?, to: open_private(to)? };
         let is_sound = file.matches(&mut reader, &mut |len_bytes| {
             gate.inspect(|gate| gate.pass(len_bytes));
             true
         })?;
         reader.to.sync_all().map(|()| is_sound)
     };
-    match copy() {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(checkpoint.damage(&format!("{} does not match its checksum", file.name)).to_string()),
-        Err(error) => Err(format!("cannot copy {} to {}: {error}", from.display(), to.display())),
-    }
+    copy().map_err(|error| format!("cannot copy {} to {}: {error}", from.display(), to.display()))
 }
 
 pub(super) fn read_manifest(checkpoint: &Path) -> Result<Manifest, String> {

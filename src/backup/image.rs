@@ -33,7 +33,7 @@ pub struct BackupImage {
     /// Sentences on the data that the cluster may have had, and that a restore is known to lack. A restore of an image
     /// with losses needs consent. The stand-ins of an earlier restore are no new loss, unless they end a stream.
     pub losses: Vec<String>,
-    content: BackupContent,
+    pub(super) content: BackupContent,
     cuts: Vec<ShardCut>,
     /// Kafka's catalog. Each restore adds an entry of its own to it, which the digest does not cover.
     pub(crate) catalog: Option<AlignedCatalog>,

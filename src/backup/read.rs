@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::Path;
 
-use super::BackupError;
 use super::content::BackupContent;
+use super::files::copy_matching;
 use super::series::{BackupSeries, StepFile};
+use super::{BackupError, BackupImage};
 use crate::client::{CommittedRecord, SafeTransaction};
 use crate::log::assemble::{AssembledRecord, Assembler};
 use crate::log::bundle::{Bundle, BundleHead, BundledTransaction};
@@ -66,28 +67,42 @@ pub fn read_transactions(
         content.stamps().is_some_and(|it| from.is_some_and(|from| *it.start() < from || !content.has_checkpoint))
     };
     let before = from.map_or(Stamp::ZERO, |from| Stamp::new(from.epoch, Timestamp(from.timestamp.0.saturating_sub(1))));
-    let mut walk = BackupWalk::open(directory, Some(before), has_from)?;
-    let (Some(stamps), Some(replica)) = (walk.content.stamps(), walk.content.origin.replica.take()) else {
-        return Err("the backup has no transactions that an engine can reach; read a shard's records"
-            .to_owned()
-            .into());
-    };
-    if from.is_some() && !has_from(&walk.content) {
+    let walk = BackupWalk::open(directory, Some(before), has_from)?;
+    if let Some(stamps) = walk.content.stamps().filter(|_| from.is_some() && !has_from(&walk.content)) {
         return Err(format!("the backup has the transactions after {}; read from a later stamp", stamps.start()).into());
     }
-    let mut replay = BackupReplay { replica, parts: BTreeMap::new(), safe: Vec::new() };
-    loop {
-        let is_read = replay.push_lowest(&mut walk);
-        replay.replica.take(usize::MAX, |stream, stamp, bytes| replay.safe.push((stamp, stream, bytes)));
-        replay.safe.sort_unstable_by_key(|&(stamp, stream, _)| (stamp, stream));
-        for (stamp, stream, ref bytes) in replay.safe.drain(..).filter(|(stamp, ..)| Some(*stamp) >= from) {
-            if visit(&SafeTransaction { stream, stamp, bytes }).is_break() {
-                return Ok(());
+    walk.visit_transactions(|it| if Some(it.stamp) >= from { visit(it) } else { ControlFlow::Continue(()) })
+}
+
+impl BackupImage {
+    /// Copies the files of the checkpoint with which this moment begins into an empty directory, for an engine's
+    /// `load`. Returns false if the moment begins with empty tables.
+    ///
+    /// # Errors
+    /// If a file is damaged, or cannot be copied.
+    pub fn copy_checkpoint(&self, directory: &Path) -> Result<bool, BackupError> {
+        let Some(checkpoint) = self.checkpoint() else { return Ok(false) };
+        let (manifest, paths) = self.checkpoint_files(&checkpoint)?;
+        for (file, from) in manifest.files.iter().zip(paths) {
+            if !copy_matching(file, &from, &directory.join(&file.name), None)? {
+                return Err(format!("{} does not match its checksum; use another copy", from.display()).into());
             }
         }
-        if !is_read? && !walk.next_step()? {
-            return Ok(());
-        }
+        Ok(true)
+    }
+
+    /// Passes the safe transactions after that checkpoint and up to this moment to `visit`, in the order of their
+    /// stamps.
+    ///
+    /// # Errors
+    /// If the backup has no transactions, or a file is missing or damaged. Earlier transactions were passed.
+    pub fn read_transactions(
+        self,
+        mut visit: impl FnMut(&SafeTransaction<'_>) -> ControlFlow<()>,
+    ) -> Result<(), BackupError> {
+        let Some(last) = self.stamp else { return Ok(()) };
+        let walk = BackupWalk { content: self.content, steps: None };
+        walk.visit_transactions(|it| if it.stamp <= last { visit(it) } else { ControlFlow::Break(()) })
     }
 }
 
@@ -125,6 +140,31 @@ impl BackupWalk {
         }
         let what = damage.ok_or_else(|| format!("{} has no whole full backup", directory.display()))?;
         Err(format!("{what}; use another copy, or begin in a later full backup with --from or --from-stamp"))
+    }
+
+    fn visit_transactions(
+        mut self,
+        mut visit: impl FnMut(&SafeTransaction<'_>) -> ControlFlow<()>,
+    ) -> Result<(), BackupError> {
+        let (Some(_), Some(replica)) = (self.content.stamps(), self.content.origin.replica.take()) else {
+            return Err("the backup has no transactions that an engine can reach; read a shard's records"
+                .to_owned()
+                .into());
+        };
+        let mut replay = BackupReplay { replica, parts: BTreeMap::new(), safe: Vec::new() };
+        loop {
+            let is_read = replay.push_lowest(&mut self);
+            replay.replica.take(usize::MAX, |stream, stamp, bytes| replay.safe.push((stamp, stream, bytes)));
+            replay.safe.sort_unstable_by_key(|&(stamp, stream, _)| (stamp, stream));
+            for (stamp, stream, ref bytes) in replay.safe.drain(..) {
+                if visit(&SafeTransaction { stream, stamp, bytes }).is_break() {
+                    return Ok(());
+                }
+            }
+            if !is_read? && !self.next_step()? {
+                return Ok(());
+            }
+        }
     }
 
     fn next_piece(&mut self, shard: ShardId) -> Result<Option<Vec<u8>>, String> {
