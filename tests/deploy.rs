@@ -52,7 +52,7 @@ fn services_are_confined() {
     if !support::has_program("systemd-analyze") {
         return;
     }
-    for name in ["plimsoll", "plimsoll@", "plimsoll-engine", "plimsoll-engine@", "plimsoll-backup"] {
+    for name in ["plimsoll", "plimsoll@", "plimsoll-engine", "plimsoll-engine@", "plimsoll-backup", "plimsoll-sqlite"] {
         let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("deploy/{name}.service"));
         let arguments = ["security", "--offline=true", "--threshold=15", "--no-pager"];
         let rated = Command::new("systemd-analyze").args(arguments).arg(unit).output().unwrap();

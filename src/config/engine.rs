@@ -51,7 +51,10 @@ impl EngineConfig {
     }
 
     /// Returns the ids of [`EngineConfig::users`], the node's own user and root. Empty if no user is named.
-    pub(crate) fn uids(&self) -> Result<Vec<u32>, ConfigError> {
+    ///
+    /// # Errors
+    /// If this machine lacks one of the users.
+    pub fn uids(&self) -> Result<Vec<u32>, ConfigError> {
         let uid_of = |name: &String| match nix::unistd::User::from_name(name) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
             Ok(None) => Err(invalid("engine.users", format!("has {name:?}; create this user, or remove it here"))),

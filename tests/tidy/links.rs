@@ -61,7 +61,7 @@ fn missing_files_and_headings_are_found() {
 /// Returns all Markdown files of the repository.
 pub(crate) fn pages() -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    for top in ["bench", "deploy", "docs", "dpdk-bindings", "examples", "include", "src", "tests"] {
+    for top in ["bench", "deploy", "docs", "dpdk-bindings", "examples", "include", "sqlite", "src", "tests"] {
         collect(&root().join(top), &mut files);
     }
     // A workspace of its own has its build directory inside the tree.

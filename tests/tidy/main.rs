@@ -97,6 +97,10 @@ const UNSAFE_FILES: &[&str] = &[
     "bench/src/widths/c_interface.rs",
     "bench/src/widths/stopwatch.rs",
     "examples/engine/pool.rs",
+    "sqlite/src/host.rs",
+    "sqlite/src/methods.rs",
+    "sqlite/src/vfs.rs",
+    "src/bin/plimsoll/sqlite/changes.rs",
     "src/engine/bundles/gather.rs",
     "src/ffi/barrier.rs",
     "src/ffi/checkpoint.rs",
@@ -204,6 +208,7 @@ const BANNED: &[(&str, &[&str])] = &[
     (
         "Instant::now",
         &[
+            "sqlite/",
             "src/backup/",
             "src/engine/check/",
             "src/engine/shell/",

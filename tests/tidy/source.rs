@@ -41,7 +41,7 @@ pub(crate) struct Token {
 pub(crate) fn all_files() -> &'static [SourceFile] {
     static FILES: LazyLock<Vec<SourceFile>> = LazyLock::new(|| {
         let mut paths = Vec::new();
-        for directory in ["src", "bench", "examples", "tests"] {
+        for directory in ["src", "bench", "examples", "sqlite", "tests"] {
             collect(&root().join(directory), &mut paths);
         }
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "rs"));

@@ -19,7 +19,7 @@ use plimsoll::os::shell::shell_word;
 use plimsoll::types::{KeepRule, ShardId};
 
 use self::progress::with_progress;
-pub(crate) use self::restore::{RestoreArguments, restore};
+pub(crate) use self::restore::{RestoreArguments, parse_moment, restore};
 use crate::common::{counted, print_error};
 
 #[derive(Args, Debug)]

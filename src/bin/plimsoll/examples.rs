@@ -6,6 +6,7 @@ use clap::Command;
 const EXAMPLES: &[&str] = &[
     "local --tls --kafka",
     "local --engine bank",
+    "local --sqlite shop",
     "create --config /etc/plimsoll/node.toml",
     "create --empty --config /etc/plimsoll/node.toml",
     "node --config /etc/plimsoll/node.toml",
@@ -37,6 +38,10 @@ const EXAMPLES: &[&str] = &[
     "restore /backup/monday --dry-run",
     "restore /backup/monday --config /etc/plimsoll/node.toml",
     "import /srv/tables --config /etc/plimsoll/node.toml",
+    "import /srv/app.db --config /etc/plimsoll/node.toml",
+    "sqlite --advertise db1:8000 --config /etc/plimsoll/node.toml",
+    "sqlite export copy.db --config /etc/plimsoll/node.toml",
+    "sqlite export noon.db --backup /backup/series --through 2027-03-01T12:00:00Z",
     "kv put door open",
     "kv put door shut --expect open",
     "kv get door",

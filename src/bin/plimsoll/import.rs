@@ -10,7 +10,7 @@ use plimsoll::node::Node;
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     /// Directory with the database: the files that the engine's `load` reads, without subdirectories. It may also be
-    /// a checkpoint, or a backup whose checkpoint holds all its transactions
+    /// a checkpoint, a backup whose checkpoint holds all its transactions, or a SQLite file for `plimsoll sqlite`
     directory: PathBuf,
     /// Configuration of the new node. It needs engine.streams = true
     #[arg(long, value_name = "FILE")]
@@ -23,7 +23,10 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> {
     let begun = Instant::now();
     let config = crate::places::load_node(arguments.config.as_deref())?;
-    let imported = Node::import(&arguments.directory, &config, arguments.format).map_err(CommandError::new)?;
+    let staged =
+        arguments.directory.is_file().then(|| crate::sqlite::stage_import(&arguments.directory)).transpose()?;
+    let directory = staged.as_ref().map_or(arguments.directory.as_path(), |staged| staged.path());
+    let imported = Node::import(directory, &config, arguments.format).map_err(CommandError::new)?;
     print_line(&format!(
         "imported database {:016x} ({} {}, {} MiB) in {:.1?} to {}\n{}",
         imported.id,

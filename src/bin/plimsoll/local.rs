@@ -46,13 +46,17 @@ pub(crate) struct Arguments {
     /// Create the cluster for a transaction engine: with bundles, and a socket at which each engine attaches
     #[arg(long)]
     engine: bool,
+    /// Run the engine for SQLite beside each node. Includes --engine
+    #[arg(long)]
+    sqlite: bool,
     /// First of the 12 ports of a new cluster [default: 7200, or the next hundred that is free]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: Option<u16>,
 }
 
-/// A node's process, which is started again after a kill.
+/// The process of a node or of its engine, which is started again after a kill.
 struct LocalNode {
+    is_engine: bool,
     config: Config,
     config_path: PathBuf,
     child: Option<Child>,
@@ -77,11 +81,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<CommandResult, CommandError> 
         let founder = Config::load(&node_file(&directory, 1)).map_err(CommandError::new)?;
         plimsoll::Node::create_empty(&founder, false).map_err(CommandError::new)?;
     }
-    let nodes = (1..=NODES).map(|id| LocalNode::load(node_file(&directory, id.into())));
-    let mut nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    let load_all = |is_engine| -> Result<Vec<_>, _> {
+        (1..=NODES).map(|id| LocalNode::load(node_file(&directory, id.into()), is_engine)).collect()
+    };
+    let mut nodes = load_all(false)?;
+    let has_sqlite = arguments.sqlite || nodes.iter().any(|node| crate::sqlite::has_tables(&node.config));
+    let mut engines = if has_sqlite { load_all(true)? } else { Vec::new() };
     check_flags(arguments, &nodes[0].config, &directory)?;
-    let watched = watch(&mut nodes, &directory, &interrupt);
-    let stopped = stop(&mut nodes);
+    let watched = watch(&mut nodes, &mut engines, &directory, &interrupt);
+    let stopped = stop(&mut engines).and(stop(&mut nodes));
     watched.and(stopped)?;
     print_line("The nodes have stopped. The same command continues the cluster.");
     Ok(CommandResult::Passed)
@@ -105,7 +113,7 @@ fn new_layout(arguments: &Arguments) -> Result<Layout, CommandError> {
         data_dir: "data".to_owned(),
         has_tls: arguments.tls,
         has_kafka: arguments.kafka,
-        engine_socket: arguments.engine.then(|| SOCKET_IN_FOLDER.to_owned()),
+        engine_socket: (arguments.engine || arguments.sqlite).then(|| SOCKET_IN_FOLDER.to_owned()),
         is_local: true,
     })
 }
@@ -127,6 +135,8 @@ fn check_flags(arguments: &Arguments, config: &Config, directory: &Path) -> Resu
         "--kafka"
     } else if arguments.engine && !takes_engines(config) {
         "--engine"
+    } else if arguments.sqlite && !takes_engines(config) {
+        "--sqlite"
     } else if arguments.port.is_some() && arguments.port != port {
         "this --port"
     } else {
@@ -143,10 +153,15 @@ fn takes_engines(config: &Config) -> bool {
 }
 
 /// Keeps the nodes running until an interrupt. Prints the next commands once records commit.
-fn watch(nodes: &mut [LocalNode], directory: &Path, interrupt: &Interrupt) -> Result<(), CommandError> {
+fn watch(
+    nodes: &mut [LocalNode],
+    engines: &mut [LocalNode],
+    directory: &Path,
+    interrupt: &Interrupt,
+) -> Result<(), CommandError> {
     let mut is_announced = false;
     while !interrupt.is_set() {
-        for node in nodes.iter_mut() {
+        for node in nodes.iter_mut().chain(&mut *engines) {
             match node.keep_running() {
                 Err(error) if !is_announced => return Err(error),
                 // The other nodes go on, and their pages show the failure.
@@ -154,8 +169,8 @@ fn watch(nodes: &mut [LocalNode], directory: &Path, interrupt: &Interrupt) -> Re
                 Ok(()) => {}
             }
         }
-        if !is_announced && serves(nodes) {
-            announce(nodes, directory);
+        if !is_announced && serves(nodes) && engines.iter().all(|it| crate::sqlite::serves(&it.config)) {
+            announce(nodes, engines, directory);
             is_announced = true;
         }
         std::thread::park_timeout(POLL_PERIOD);
@@ -172,7 +187,7 @@ fn serves(nodes: &[LocalNode]) -> bool {
     })
 }
 
-fn announce(nodes: &[LocalNode], directory: &Path) {
+fn announce(nodes: &[LocalNode], engines: &[LocalNode], directory: &Path) {
     let config = &nodes[0].config;
     let tls = if config.security.is_enabled() { ", with TLS" } else { "" };
     print_line(&format!("Cluster {:?} runs in {}{tls}.", config.cluster, shell_word(directory)));
@@ -190,7 +205,13 @@ fn announce(nodes: &[LocalNode], directory: &Path) {
     if !brokers.is_empty() {
         print_line(&format!("  Kafka: {}", brokers.join(",")));
     }
-    if takes_engines(config) {
+    if !engines.is_empty() {
+        print_line("A program opens the database through one of these files:");
+        for engine in engines {
+            let process = engine.child.as_ref().map_or(0, Child::id);
+            print_line(&format!("  {} (engine: process {process})", shell_word(&engine.config_path)));
+        }
+    } else if takes_engines(config) {
         print_line("Start an engine for each node, with one of these files as FILE:");
         for node in nodes {
             print_line(&format!("  {}", shell_word(&node.config_path)));
@@ -233,9 +254,9 @@ fn stop(nodes: &mut [LocalNode]) -> Result<(), CommandError> {
 }
 
 impl LocalNode {
-    fn load(config_path: PathBuf) -> Result<LocalNode, CommandError> {
+    fn load(config_path: PathBuf, is_engine: bool) -> Result<LocalNode, CommandError> {
         let config = Config::load(&config_path).map_err(CommandError::new)?;
-        Ok(LocalNode { config, config_path, child: None, start_at: Instant::now() })
+        Ok(LocalNode { is_engine, config, config_path, child: None, start_at: Instant::now() })
     }
 
     /// Starts the node when that is due. Fails if the node has ended with an error of its own.
@@ -252,7 +273,7 @@ impl LocalNode {
             return Err(self.failure());
         }
         self.start_at = Instant::now() + RESTART_AFTER;
-        print_error(&format!("node {} has ended ({status}); it starts again in {RESTART_AFTER:?}", self.config.node));
+        print_error(&format!("{} has ended ({status}); it starts again in {RESTART_AFTER:?}", self.name()));
         Ok(())
     }
 
@@ -265,7 +286,9 @@ impl LocalNode {
         // After a reinstall, only the kernel still has this program.
         let mut command = Command::new(if program.exists() { program.as_path() } else { Path::new("/proc/self/exe") });
         command.arg0("plimsoll");
-        command.args(["node", "--with-parent", "--config"]).arg(&self.config_path);
+        command
+            .args([if self.is_engine { "sqlite" } else { "node" }, "--with-parent", "--config"])
+            .arg(&self.config_path);
         // Ctrl-C reaches only this process, which then stops the nodes.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
         self.child = Some(command.spawn().map_err(CommandError::context("starting a node"))?);
@@ -273,12 +296,16 @@ impl LocalNode {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.config_path.with_extension("log")
+        self.config_path.with_extension(if self.is_engine { "sqlite.log" } else { "log" })
+    }
+
+    fn name(&self) -> String {
+        format!("{}node {}", if self.is_engine { "the engine of " } else { "" }, self.config.node)
     }
 
     fn failure(&self) -> CommandError {
         let log = fs::read_to_string(self.log_path()).unwrap_or_default();
         let last = log.lines().next_back().unwrap_or("nothing");
-        CommandError(format!("node {} has failed. {} ends with: {last}", self.config.node, self.log_path().display()))
+        CommandError(format!("{} has failed. {} ends with: {last}", self.name(), self.log_path().display()))
     }
 }

@@ -33,6 +33,7 @@ mod release;
 mod reload;
 mod resync;
 mod source;
+mod sqlite;
 mod status;
 mod top;
 mod transfer;
@@ -119,6 +120,10 @@ enum Command {
     ///
     /// Run it on one node, before that node starts. The other nodes fetch the files.
     Import(import::Arguments),
+    /// Run the engine that replicates a SQLite database, beside the node on this machine
+    ///
+    /// Programs on this machine then open the node's configuration with the extension libplimsoll_sqlite.
+    Sqlite(sqlite::Arguments),
     /// Read and write a replicated key-value store
     #[command(subcommand)]
     Kv(kv::Command),
@@ -186,6 +191,7 @@ fn main() -> ExitCode {
         Command::Restore(arguments) => backup::restore(&arguments),
         Command::Create(arguments) => create::run(&arguments),
         Command::Import(arguments) => import::run(&arguments),
+        Command::Sqlite(arguments) => sqlite::run(&arguments),
         Command::Kv(command) => kv::run(&command),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Doctor(arguments) => doctor::run(&arguments),

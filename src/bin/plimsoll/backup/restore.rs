@@ -35,7 +35,7 @@ pub(crate) struct RestoreArguments {
 }
 
 /// A time must name UTC, because an operator may mean the local time otherwise.
-fn parse_moment(text: &str) -> Result<Moment, String> {
+pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
     let time = || humantime::parse_rfc3339(text).ok().map(Moment::Time);
     let moment = parse_stamp(text).ok().map(Moment::Stamp).or_else(time);
     let remedy = "give a stamp, as in 3/1500, or a time in UTC, as in 2027-03-01T12:00:00Z";

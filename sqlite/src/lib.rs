@@ -1,0 +1,28 @@
+//! A loadable extension for SQLite, with the VFS `plimsoll`. It opens a node's configuration as a database, and gets
+//! snapshots, the turn to write and commits from `plimsoll sqlite` on the same machine.
+
+// vfs.rs       the entry points, and which file is which
+// methods.rs   the functions of an open file, for SQLite
+// host.rs      calls into SQLite: its log, the busy handler and the running statements
+// database.rs  the replicated file of one connection
+// pragmas.rs   its pragmas
+// link.rs      its socket
+// overlay.rs   its uncommitted blocks
+// journal.rs   its private journal
+
+#[path = "../../src/bin/plimsoll/sqlite/changes.rs"]
+#[allow(dead_code, reason = "the engine uses the rest")]
+mod changes;
+mod database;
+mod host;
+mod journal;
+mod link;
+mod methods;
+mod overlay;
+mod pragmas;
+#[path = "../../src/bin/plimsoll/sqlite/protocol.rs"]
+#[allow(dead_code, reason = "the engine uses the rest")]
+mod protocol;
+#[path = "../../src/os/text_file.rs"]
+mod text_file;
+mod vfs;

@@ -1,0 +1,214 @@
+//! The entry points, and the VFS. A database is replicated if its name ends with `.toml`. The system's VFS gets the
+//! temporary files, and the plain files of `ATTACH` and `VACUUM INTO`.
+#![allow(unsafe_code, reason = "SQLite's interface is in C")]
+
+use std::ffi::{CStr, OsStr, c_char, c_int};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::ptr::{null, null_mut};
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use libsqlite3_sys::{SQLITE_CANTOPEN, SQLITE_ERROR, SQLITE_OK, SQLITE_OK_LOAD_PERMANENTLY};
+use libsqlite3_sys::{SQLITE_OPEN_MAIN_DB, SQLITE_OPEN_MAIN_JOURNAL, SQLITE_OPEN_READONLY};
+use libsqlite3_sys::{sqlite3, sqlite3_api_routines, sqlite3_file, sqlite3_vfs};
+use serde::Deserialize;
+
+use crate::database::{ABORTED, OPEN_FILES, ReplicatedFile};
+use crate::host::{self, LAST_ERROR, SqlFailure, call};
+use crate::journal::ScratchFile;
+use crate::methods::{OpenFile, SEVERAL_FILES, VfsFile};
+use crate::protocol::socket_beside;
+use crate::text_file::{read_text, resolve_path};
+
+const NAME: &CStr = c"plimsoll";
+
+/// The endings that SQLite adds for the other files of a database. A super-journal's ending goes on with digits.
+const JOURNAL: &str = "-journal";
+const WAL: &str = "-wal";
+const SUPER_JOURNAL: &str = "-mj";
+
+/// The VFS, and the system's VFS from which it has all other functions and fields.
+#[repr(C)]
+struct LayeredVfs {
+    own: sqlite3_vfs,
+    system: *mut sqlite3_vfs,
+}
+
+#[derive(Deserialize)]
+struct NodeFile {
+    engine: Option<EngineSection>,
+}
+
+#[derive(Deserialize)]
+struct EngineSection {
+    socket: Option<PathBuf>,
+}
+
+/// Registers the VFS, and keeps the library loaded.
+///
+/// # Safety
+/// Only SQLite may call this.
+#[unsafe(no_mangle)]
+pub(crate) unsafe extern "C" fn sqlite3_extension_init(
+    connection: *mut sqlite3,
+    error: *mut *mut c_char,
+    api: *mut sqlite3_api_routines,
+) -> c_int {
+    // SAFETY: the arguments are the same.
+    let code = unsafe { plimsoll_sqlite_register(connection, error, api) };
+    if code == SQLITE_OK { SQLITE_OK_LOAD_PERMANENTLY } else { code }
+}
+
+/// Registers the VFS. This is the entry point for `sqlite3_auto_extension`.
+///
+/// # Safety
+/// Only SQLite may call this.
+#[unsafe(no_mangle)]
+pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
+    _: *mut sqlite3,
+    _: *mut *mut c_char,
+    api: *mut sqlite3_api_routines,
+) -> c_int {
+    static REGISTERING: Mutex<()> = Mutex::new(());
+    let _registering = REGISTERING.lock().unwrap_or_else(PoisonError::into_inner);
+    if api.is_null() || !host::adopt(api) {
+        return SQLITE_ERROR;
+    }
+    // SAFETY: a registered VFS lives as long as the process.
+    unsafe {
+        let system = call!(vfs_find(null()));
+        if system.is_null() || !call!(vfs_find(NAME.as_ptr())).is_null() {
+            return if system.is_null() { SQLITE_ERROR } else { SQLITE_OK };
+        }
+        let own = sqlite3_vfs {
+            zName: NAME.as_ptr(),
+            pNext: null_mut(),
+            szOsFile: (*system).szOsFile.max(size_of::<OpenFile>() as c_int),
+            xOpen: Some(open),
+            xDelete: Some(delete),
+            xAccess: Some(access),
+            xSleep: Some(sleep),
+            ..*system
+        };
+        call!(vfs_register(Box::into_raw(Box::new(LayeredVfs { own, system })).cast(), 0))
+    }
+}
+
+/// Returns the cause of this thread's last failure, or an empty text. It is valid until the thread's next failure.
+#[unsafe(no_mangle)]
+pub(crate) extern "C" fn plimsoll_sqlite_last_error() -> *const c_char {
+    LAST_ERROR.try_with(|last| last.borrow().as_ptr()).unwrap_or(c"".as_ptr())
+}
+
+/// Returns what follows `.toml` in the name of a replicated database, or of one of its other files.
+///
+/// # Safety
+/// The name is a text, or null.
+unsafe fn replicated_ending(name: *const c_char) -> Option<String> {
+    // SAFETY: as above.
+    let name = (!name.is_null()).then(|| unsafe { CStr::from_ptr(name) })?.to_string_lossy().to_ascii_lowercase();
+    let (_, ending) = name.rsplit_once(".toml").filter(|(_, ending)| !ending.contains('/'))?;
+    (["", JOURNAL, WAL].contains(&ending) || ending.starts_with(SUPER_JOURNAL)).then(|| ending.to_owned())
+}
+
+fn find_socket(config: &Path) -> Result<PathBuf, SqlFailure> {
+    let refuse = |what: &str| SqlFailure::new(SQLITE_CANTOPEN, format!("{} {what}", config.display()));
+    let text = read_text(config).map_err(|what| refuse(&what))?;
+    let file: NodeFile = toml::from_str(&text).map_err(|error| refuse(&format!("is invalid: {}", error.message())))?;
+    let socket = file.engine.and_then(|engine| engine.socket);
+    let socket = socket.ok_or_else(|| refuse("lacks engine.socket; give the file of a node that has an engine"))?;
+    let socket = resolve_path(config.parent().unwrap_or(config), &socket);
+    Ok(socket_beside(&socket.map_err(|what| refuse(&format!("has an engine.socket that {what}")))?))
+}
+
+/// Returns `None` for a file of the system's VFS.
+///
+/// # Safety
+/// The arguments are from `xOpen`.
+unsafe fn open_own(name: *const c_char, flags: c_int) -> Result<Option<Box<dyn VfsFile>>, SqlFailure> {
+    // SAFETY: as above.
+    let ending = unsafe { replicated_ending(name) };
+    if flags & SQLITE_OPEN_MAIN_DB == 0 || name.is_null() {
+        return match ending {
+            Some(_) if flags & SQLITE_OPEN_MAIN_JOURNAL != 0 => Ok(Some(Box::new(ScratchFile::default()))),
+            Some(_) => Err(SqlFailure::new(ABORTED, SEVERAL_FILES)),
+            None => Ok(None),
+        };
+    }
+    // SAFETY: the parameters of the URI follow a database's name.
+    let (path, vfs, lacks_locks) = unsafe {
+        let vfs = call!(uri_parameter(name, c"vfs".as_ptr()));
+        let lacks_locks = [c"nolock", c"immutable"].iter().any(|key| call!(uri_boolean(name, key.as_ptr(), 0)) != 0);
+        (Path::new(OsStr::from_bytes(CStr::from_ptr(name).to_bytes())), !vfs.is_null(), lacks_locks)
+    };
+    let refuse = |what: &str| Err(SqlFailure::new(SQLITE_CANTOPEN, format!("{} {what}", path.display())));
+    if ending.as_deref() != Some("") {
+        // A file that inherits the VFS from a connection is plain. A program that names the VFS expects replication.
+        let is_inherited = !vfs && ending.is_none() && OPEN_FILES.load(Ordering::Relaxed) > 0;
+        return if is_inherited {
+            Ok(None)
+        } else {
+            refuse("is no configuration; open the node's file, such as node.toml")
+        };
+    }
+    if lacks_locks {
+        return refuse("cannot be opened without locks; remove nolock and immutable from the URI");
+    }
+    let file = ReplicatedFile::open(find_socket(path)?, flags & SQLITE_OPEN_READONLY != 0);
+    Ok(Some(Box::new(file.map_err(|error| SqlFailure::new(SQLITE_CANTOPEN, error))?)))
+}
+
+/// Calls a function of the system's VFS.
+macro_rules! pass {
+    ($vfs:expr, $name:ident($($argument:expr),*)) => {{
+        let system = (*$vfs.cast::<LayeredVfs>()).system;
+        (*system).$name.map_or(SQLITE_ERROR, |function| function(system, $($argument),*))
+    }};
+}
+
+unsafe extern "C" fn open(
+    vfs: *mut sqlite3_vfs,
+    name: *const c_char,
+    handle: *mut sqlite3_file,
+    flags: c_int,
+    granted: *mut c_int,
+) -> c_int {
+    // SAFETY: the handle has room for a file of either VFS.
+    unsafe {
+        (*handle).pMethods = null();
+        match open_own(name, flags) {
+            Ok(Some(file)) => {
+                handle.cast::<OpenFile>().write(OpenFile::new(file));
+                if let Some(granted) = granted.as_mut() {
+                    *granted = flags;
+                }
+                SQLITE_OK
+            }
+            Ok(None) => pass!(vfs, xOpen(name, handle, flags, granted)),
+            Err(failure) => failure.report(),
+        }
+    }
+}
+
+unsafe extern "C" fn delete(vfs: *mut sqlite3_vfs, name: *const c_char, syncs: c_int) -> c_int {
+    // SAFETY: the arguments are from SQLite.
+    unsafe { if replicated_ending(name).is_some() { SQLITE_OK } else { pass!(vfs, xDelete(name, syncs)) } }
+}
+
+unsafe extern "C" fn access(vfs: *mut sqlite3_vfs, name: *const c_char, flags: c_int, result: *mut c_int) -> c_int {
+    // SAFETY: the arguments are from SQLite.
+    unsafe {
+        *result = 0;
+        if replicated_ending(name).is_some() { SQLITE_OK } else { pass!(vfs, xAccess(name, flags, result)) }
+    }
+}
+
+unsafe extern "C" fn sleep(vfs: *mut sqlite3_vfs, microseconds: c_int) -> c_int {
+    if host::sleep_until_answer(Duration::from_micros(microseconds.max(0) as u64)) {
+        return microseconds;
+    }
+    // SAFETY: the arguments are from SQLite.
+    unsafe { pass!(vfs, xSleep(microseconds)) }
+}

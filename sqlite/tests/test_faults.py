@@ -1,0 +1,188 @@
+"""Programs, engines and nodes are killed and frozen."""
+
+import multiprocessing
+import os
+import random
+import shutil
+import signal
+import sqlite3
+import threading
+import time
+from contextlib import closing
+
+import plimsoll_sqlite
+from nodes import NODES, PATIENCE, ClusterTest, one, wait_for
+
+ABORTED = "SQLITE_IOERR_ROLLBACK_ATOMIC"
+UNDECIDED = "SQLITE_IOERR_COMMIT_ATOMIC"
+
+PROCESSES = multiprocessing.get_context("spawn")
+
+
+def transfer(config, notes):
+    """Moves money for ever, and notes each answer as `committed ID` or `aborted ID`."""
+    connection = plimsoll_sqlite.connect(config, timeout=1, isolation_level=None)
+    with open(notes, "a", buffering=1) as file:
+        while True:
+            name = random.getrandbits(62)
+            try:
+                connection.execute("begin immediate")
+                connection.execute("update accounts set money = money - 1 where id = ?", [random.randrange(10)])
+                connection.execute("insert into done values (?)", [name])
+                connection.execute("update ballast set b = randomblob(?)", [random.choice([10] * 20 + [600_000])])
+                connection.execute("update accounts set money = money + 1 where id = ?", [random.randrange(10)])
+                if one(connection, "select sum(money) from accounts") != 0:
+                    file.write(f"wrong {name}\n")
+                connection.execute("commit")
+                fate = "committed"
+            except sqlite3.OperationalError as error:
+                fate = "undecided" if error.sqlite_errorname == UNDECIDED else "aborted"
+                connection.rollback()
+                while fate == "undecided":
+                    fate = one(connection, "pragma plimsoll_fate")
+                time.sleep(0.05)
+            file.write(f"{fate} {name}\n")
+
+
+def count_up(config, times):
+    with closing(plimsoll_sqlite.connect(config, timeout=PATIENCE, isolation_level=None)) as connection:
+        for _ in range(times):
+            connection.execute("update t set a = a + 1")
+
+
+def hold_turn(config, pipe):
+    connection = plimsoll_sqlite.connect(config, timeout=PATIENCE)
+    connection.execute("update t set a = -1")
+    pipe.send("holds")
+    pipe.recv()
+    try:
+        connection.commit()
+        pipe.send("committed")
+    except sqlite3.OperationalError as error:
+        pipe.send(error.sqlite_errorname)
+
+
+class FaultTest(ClusterTest):
+    def setUp(self):
+        self.new_cluster().start_all()
+        self.db = self.leading()
+        self.db.execute("create table t as select 0 as a")
+
+    def spawn(self, target, *arguments):
+        process = PROCESSES.Process(target=target, args=arguments, daemon=True)
+        process.start()
+        self.addCleanup(process.kill)
+        return process
+
+    def holder(self):
+        pipe, other = PROCESSES.Pipe()
+        process = self.spawn(hold_turn, self.cluster.config(1), other)
+        self.assertEqual(pipe.recv(), "holds")
+        return process, pipe
+
+    def test_eight_processes_write_beside_a_reader(self):
+        writers = [self.spawn(count_up, self.cluster.config(1), 50) for _ in range(8)]
+        seen = []
+        while any(writer.is_alive() for writer in writers):
+            seen.append(one(self.db, "select a from t"))
+        self.assertEqual(seen, sorted(seen))
+        self.assertEqual(one(self.connect(2), "select a from t"), 400)
+
+    def test_frozen_or_killed_writer_loses_its_turn_and_a_slow_one_keeps_it(self):
+        process, pipe = self.holder()
+        self.assert_fails("SQLITE_BUSY", self.connect(1, timeout=0), "update t set a = 1")
+        os.kill(process.pid, signal.SIGSTOP)
+        self.db.execute("update t set a = 2")
+        os.kill(process.pid, signal.SIGCONT)
+        pipe.send("commit")
+        self.assertEqual(pipe.recv(), ABORTED)
+        self.holder()[0].kill()
+        self.db.execute("update t set a = a + 1")
+        self.assertEqual(one(self.db, "select a from t"), 3)
+        process, pipe = self.holder()
+        self.assert_fails("SQLITE_BUSY", self.connect(1, timeout=3), "update t set a = 4")
+        pipe.send("commit")
+        self.assertEqual(pipe.recv(), "committed")
+
+    def test_forked_child_gets_a_connection_of_its_own(self):
+        child = multiprocessing.get_context("fork").Process(target=self.db.execute, args=["update t set a = 5"])
+        wait_for("the writer's thread ends", lambda: len(os.listdir("/proc/self/task")) == threading.active_count())
+        child.start()
+        child.join()
+        self.db.execute("update t set a = a + 1")
+        self.assertEqual(one(self.db, "select a from t"), 6)
+
+    def test_commit_after_a_change_of_the_leader_is_aborted(self):
+        self.db.executescript("begin; update t set a = 1")
+        self.leading(2).execute("update t set a = 2")
+        self.assert_fails(ABORTED, self.db, "commit")
+        self.assertEqual(one(self.db, "select a from t"), 2)
+
+    def test_undecided_commit_is_resolved_also_by_the_next_engine(self):
+        connection = self.connect(1, timeout=0)
+        wait_for("a transaction", lambda: self.db.execute("select * from t").fetchall())
+        connection.executescript("pragma busy_timeout = 100000; begin; update t set a = 1; pragma busy_timeout = 0")
+        for node in (2, 3):
+            self.cluster.signal("node", node, signal.SIGSTOP)
+        self.assert_fails(UNDECIDED, connection, "commit")
+        self.assertEqual(one(connection, "pragma plimsoll_fate"), "undecided")
+        self.assert_fails("SQLITE_BUSY", connection, "select * from t")
+        connection.executescript("pragma plimsoll_stale = on; pragma busy_timeout = 100000")
+        self.assertEqual(one(connection, "select a from t"), 0)
+        self.cluster.signal("sqlite", 1, signal.SIGKILL)
+        for node in (2, 3):
+            self.cluster.signal("node", node, signal.SIGCONT)
+        self.cluster.start("sqlite", 1)
+        fate = one(connection, "pragma plimsoll_fate")
+        self.assertEqual(fate, ["aborted", "committed"][one(self.connect(2), "select a from t")])
+
+    def test_changed_file_stops_its_engine_and_a_new_one_is_fetched(self):
+        self.assertEqual(one(self.connect(3), "select a from t"), 0)
+        self.assertEqual(self.cluster.signal("sqlite", 3, signal.SIGTERM), 0)
+        with closing(sqlite3.connect(self.cluster.tables(3) / "main.db")) as plain:
+            plain.executescript("update t set a = 9")
+        self.cluster.start("sqlite", 3)
+        self.assertEqual(self.cluster.processes["sqlite", 3].wait(PATIENCE), 2)
+        self.assertIn("differs from the replicated database", self.cluster.log("sqlite", 3).read_text())
+        shutil.rmtree(self.cluster.tables(3))
+        self.cluster.start("sqlite", 3)
+        self.assertEqual(one(self.connect(3), "select a from t"), 0)
+
+    def test_no_answer_is_wrong_through_kills_and_freezes(self):
+        self.db.executescript("""
+            create table accounts as select key as id, 0 as money from json_each('[0,0,0,0,0,0,0,0,0,0]');
+            create table done(id integer primary key);
+            create table ballast as select 0 as b""")
+        notes = self.cluster.directory / "notes"
+        notes.touch()
+        programs = {node: self.spawn(transfer, self.cluster.config(node), notes) for node in NODES}
+
+        def await_commits():
+            before = notes.read_text().count("committed")
+            wait_for("further commits", lambda: notes.read_text().count("committed") >= before + 20)
+
+        for _ in range(int(os.environ.get("FAULTS", "12"))):
+            await_commits()
+            node = random.choice([self.cluster.leader(), *NODES[: random.randrange(4)][-1:]])
+            role = random.choice(["node", "sqlite", "program"])
+            if role == "program":
+                programs[node].kill()
+                programs[node] = self.spawn(transfer, self.cluster.config(node), notes)
+            elif random.randrange(3) == 0:
+                self.cluster.signal(role, node, signal.SIGSTOP)
+                await_commits()
+                self.cluster.signal(role, node, signal.SIGCONT)
+            else:
+                self.assertEqual(self.cluster.signal(role, node, signal.SIGKILL), -signal.SIGKILL)
+                self.cluster.start(role, node)
+        await_commits()
+        for program in programs.values():
+            self.assertTrue(program.is_alive())
+            program.kill()
+            program.join()
+        self.leading(2).execute("update t set a = 1")
+        done = {str(name) for (name,) in self.db.execute("select id from done")}
+        for fate, name in map(str.split, notes.read_text().splitlines()):
+            self.assertIn(fate, ["committed" if name in done else "aborted", "unknown"], name)
+        self.assertEqual(one(self.db, "select sum(money) from accounts"), 0)
+        self.assert_identical_files()
