@@ -184,7 +184,7 @@ unsafe fn pragma(file: &mut ReplicatedFile, texts: &mut [*mut c_char; 3]) -> Res
     match pragmas::run(file, name.as_deref().unwrap_or_default(), value.as_deref()) {
         Ok(PragmaAnswer::Foreign) => Ok(SQLITE_NOTFOUND),
         Ok(PragmaAnswer::Row(row)) => {
-            *result = row.as_deref().map_or(*result, give_text);
+            *result = give_text(&row);
             Ok(SQLITE_OK)
         }
         Err(failure) => {

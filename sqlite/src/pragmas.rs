@@ -14,8 +14,8 @@ const NAMES: &str = "plimsoll_lead, plimsoll_leader, plimsoll_leader_address, pl
 pub(crate) enum PragmaAnswer {
     /// SQLite runs the pragma.
     Foreign,
-    /// The only row, if there is one.
-    Row(Option<String>),
+    /// The only row. SQLite also names the column after it, and Python fails at a column without a name.
+    Row(String),
 }
 
 fn refuse<T>(why: impl std::fmt::Display) -> Result<T, SqlFailure> {
@@ -49,7 +49,7 @@ pub(crate) fn run(file: &mut ReplicatedFile, name: &str, value: Option<&str>) ->
                 "0" | "off" | "false" | "no" => false,
                 _ => return refuse(format_args!("plimsoll_stale is {value:?}; give on or off")),
             };
-            None
+            Some(u8::from(file.may_be_stale).to_string())
         }
         ("plimsoll_error", None) => file.last_error.clone(),
         ("plimsoll_fate", None) => find_fate(file)?.map(str::to_owned),
@@ -61,7 +61,7 @@ pub(crate) fn run(file: &mut ReplicatedFile, name: &str, value: Option<&str>) ->
         }
         _ => return Ok(PragmaAnswer::Foreign),
     };
-    Ok(PragmaAnswer::Row(row))
+    Ok(PragmaAnswer::Row(row.unwrap_or_default()))
 }
 
 fn find_fate(file: &mut ReplicatedFile) -> Result<Option<&'static str>, SqlFailure> {

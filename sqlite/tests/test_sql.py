@@ -140,6 +140,10 @@ class SqlTest(ClusterTest):
         with self.assertRaises(sqlite3.OperationalError):
             sqlite3.connect(f"{self.cluster.config(1).as_uri()}?vfs=plimsoll&nolock=1", uri=True)
 
+    def test_pragmas_without_an_answer_return_an_empty_text(self):
+        self.assertEqual([one(self.db, f"pragma plimsoll_{name}") for name in ("fate", "error")], ["", ""])
+        self.assertEqual(one(self.db, "pragma plimsoll_stale = on"), "1")
+
     def test_shell_writes_and_reads(self):
         commands = f""".load {plimsoll_sqlite._EXTENSION._name} sqlite3_extension_init
 .open file:{self.cluster.config(1)}?vfs=plimsoll
