@@ -64,7 +64,8 @@ fn backup_that_has_fallen_behind_watches_the_commits_while_it_catches_up() {
     let follower = follow(&lost, &series, "");
     append_followed(&lost, &series, "before");
     signal(&follower, Signal::STOP);
-    append(&lost, &("x".repeat(8191) + "\n").repeat(768));
+    // A quarter of the log would call for a full backup, which has such a thread, too.
+    append(&lost, &("x".repeat(8191) + "\n").repeat(640));
     signal(&follower, Signal::CONT);
     wait_for("the thread that watches the commits", || {
         let mut threads = fs::read_dir(format!("/proc/{}/task", follower.id())).unwrap().flatten();
