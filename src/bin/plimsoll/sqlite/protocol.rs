@@ -49,7 +49,7 @@ pub(crate) struct NumberedBlock {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SqlRequest {
-    /// Pins a snapshot. The reply brings the files, unless the extension has those of this `opening`.
+    /// Pins a snapshot. The reply brings the files, unless the extension has the files of this `opening`.
     Begin {
         opening: u64,
         may_be_stale: bool,
