@@ -1,13 +1,14 @@
 """Imports, exports, and transactions that are longer than the log."""
 
 import json
+import re
 import signal
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing
 
-from nodes import PLIMSOLL, ClusterTest, one, plimsoll, wait_for
+from nodes import NODES, PLIMSOLL, ClusterTest, one, plimsoll, wait_for
 
 CRASH = """
 import os, sqlite3, sys
@@ -66,6 +67,19 @@ class FileTest(ClusterTest):
             plimsoll("sqlite", "export", cluster.directory / name, *source)
         self.assertEqual([rows(cluster.directory / name) for name in sources], [[1, 2, 3], [1, 2, 3], [1, 2]])
         self.assertIn("exists", plimsoll("sqlite", "export", cluster.directory / "early", *sources["now"], code=2))
+
+    def test_export_refuses_a_backup_of_a_cluster_without_an_engine(self):
+        cluster = self.new_cluster()
+        for node in NODES:
+            cluster.config(node).write_text(re.sub(r"(?ms)^\[engine\]\n.*?(?=^\[|\Z)", "", cluster.config(node).read_text()))
+        plimsoll("create", "--config", cluster.config(1))
+        for node in NODES:
+            cluster.start("node", node)
+        backup, copy = cluster.directory / "backup", cluster.directory / "copy.db"
+        plimsoll("wait", "--config", cluster.config(1))
+        plimsoll("backup", backup, "--config", cluster.config(1))
+        self.assertIn("no transactions", plimsoll("sqlite", "export", copy, "--backup", backup, code=2))
+        self.assertFalse(copy.exists())
 
     def test_transaction_may_be_longer_than_the_log(self):
         cluster = self.new_cluster().start_all()

@@ -95,12 +95,16 @@ impl BackupImage {
     /// stamps.
     ///
     /// # Errors
-    /// If the backup has no transactions, or a file is missing or damaged. Earlier transactions were passed.
+    /// If no engine could reach this moment after a restore, or a file is missing or damaged. Earlier transactions
+    /// were passed.
     pub fn read_transactions(
         self,
         mut visit: impl FnMut(&SafeTransaction<'_>) -> ControlFlow<()>,
     ) -> Result<(), BackupError> {
-        let Some(last) = self.stamp else { return Ok(()) };
+        if let Some(flaw) = self.flaw {
+            return Err(format!("{flaw}; use another backup, or an earlier moment").into());
+        }
+        let last = self.stamp.unwrap_or(Stamp::ZERO);
         let walk = BackupWalk { content: self.content, steps: None };
         walk.visit_transactions(|it| if it.stamp <= last { visit(it) } else { ControlFlow::Break(()) })
     }
