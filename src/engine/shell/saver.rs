@@ -247,7 +247,11 @@ impl Saver {
             Ok(running) => self.running = Some(running),
             Err(attempt) => self.end(attempt, applier),
         }
-        lock(&shared.state.ledger).proof.halts_engine()
+        let is_on_trial = lock(&shared.state.ledger).proof.halts_engine();
+        if is_on_trial {
+            self.trial.await_readers(shared);
+        }
+        is_on_trial
     }
 
     pub(super) fn is_running(&self) -> bool {

@@ -120,6 +120,18 @@ fn follower_loads_the_first_checkpoint_before_the_leader_saves() {
 }
 
 #[test]
+fn trial_leaves_the_tables_to_a_read_that_was_just_confirmed() {
+    let (cluster, members) = three_engines("evidence-read", || tables(1, false));
+    let began = std::time::Instant::now();
+    for member in &members {
+        member.takeover.confirm_read(PATIENCE).unwrap();
+    }
+    save(&cluster, leader(&members).0).unwrap();
+    let emptied = members.iter().filter_map(|member| member.observed().emptied_at).max().unwrap();
+    assert!(emptied > began + Duration::from_secs(1));
+}
+
+#[test]
 fn failed_trial_keeps_all_records_until_the_engine_is_mended() {
     let (cluster, mut members) = three_engines("evidence-failed", || tables(1, true));
     let at = leader(&members).0;

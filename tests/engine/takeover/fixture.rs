@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Once};
 use std::thread::ThreadId;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use plimsoll::engine::{
@@ -60,6 +60,7 @@ pub(super) struct Observed {
     pub(super) format: u8,
     pub(super) apply_time: Duration,
     pub(super) loads: u32,
+    pub(super) emptied_at: Option<Instant>,
     pub(super) fails_loads: bool,
     /// Whether digests fail after a load of files.
     pub(super) load_spoils_digests: bool,
@@ -203,7 +204,10 @@ impl Engine for Counter {
 
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         self.0.lock().unwrap().is_trial_due = directory.is_none();
-        let Some(directory) = directory else { return Ok(()) };
+        let Some(directory) = directory else {
+            self.0.lock().unwrap().emptied_at = Some(Instant::now());
+            return Ok(());
+        };
         if self.0.lock().unwrap().fails_loads {
             self.0.lock().unwrap().failed_loads += 1;
             return Err(io::ErrorKind::StorageFull.into());
