@@ -23,6 +23,4 @@ mod pragmas;
 #[path = "../../src/bin/plimsoll/sqlite/protocol.rs"]
 #[allow(dead_code, reason = "the engine uses the rest")]
 mod protocol;
-#[path = "../../src/os/text_file.rs"]
-mod text_file;
 mod vfs;

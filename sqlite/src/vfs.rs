@@ -20,7 +20,6 @@ use crate::host::{self, LAST_ERROR, SqlFailure, call};
 use crate::journal::ScratchFile;
 use crate::methods::{OpenFile, SEVERAL_FILES, VfsFile};
 use crate::protocol::socket_beside;
-use crate::text_file::{read_text, resolve_path};
 
 const NAME: &CStr = c"plimsoll";
 
@@ -115,12 +114,16 @@ unsafe fn replicated_ending(name: *const c_char) -> Option<String> {
 
 fn find_socket(config: &Path) -> Result<PathBuf, SqlFailure> {
     let refuse = |what: &str| SqlFailure::new(SQLITE_CANTOPEN, format!("{} {what}", config.display()));
-    let text = read_text(config).map_err(|what| refuse(&what))?;
-    let file: NodeFile = toml::from_str(&text).map_err(|error| refuse(&format!("is invalid: {}", error.message())))?;
+    let bytes = std::fs::read(config)
+        .map_err(|error| refuse(&format!("cannot be read: {error}; give a node's file that this user may read")))?;
+    let file: NodeFile = toml::from_str(&encoding_rs::UTF_8.decode(&bytes).0)
+        .map_err(|error| refuse(&format!("is invalid: {}; it must be TOML in UTF-8", error.message())))?;
     let socket = file.engine.and_then(|engine| engine.socket);
     let socket = socket.ok_or_else(|| refuse("lacks engine.socket; give the file of a node that has an engine"))?;
-    let socket = resolve_path(config.parent().unwrap_or(config), &socket);
-    Ok(socket_beside(&socket.map_err(|what| refuse(&format!("has an engine.socket that {what}")))?))
+    if socket.starts_with("~") {
+        return Err(refuse("has an engine.socket with ~, which differs from user to user; write the absolute path"));
+    }
+    Ok(socket_beside(&config.with_file_name("").join(socket)))
 }
 
 /// Returns `None` for a file of the system's VFS.
