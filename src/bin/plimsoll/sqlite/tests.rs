@@ -10,7 +10,7 @@ use plimsoll::{Bookmark, CheckOptions, Engine as _, Epoch, Stamp, Timestamp, che
 
 use super::changes::ChangeMap;
 use super::draft::TransactionDraft;
-use super::file::{FileSnapshot, MAIN, ZEROS, blocks_in};
+use super::file::{CHANGES, FileSnapshot, MAIN, ZEROS, blocks_in};
 use super::header::MAGIC;
 use super::protocol::{BLOCK_BYTES, NumberedBlock};
 use super::tables::SqliteTables;
@@ -210,4 +210,24 @@ fn database_that_was_never_replicated_is_left_alone() {
     let refusal = SqliteTables::open(directory.path()).err().unwrap();
     assert!(refusal.to_string().contains("was never replicated"), "{refusal}");
     assert_eq!(fs::read(directory.path().join(MAIN)).unwrap(), MAGIC);
+}
+
+/// The fixture has the files after a sync within a long transaction, all later records, and the file after them.
+#[test]
+fn stored_files_and_records_of_format_1_open() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/sqlite-1");
+    let [synced, checkpoint, empty] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    copy_files(&fixture.join("tables"), synced.path());
+    fs::write(synced.path().join(CHANGES), "").unwrap();
+    let mut restarted = SqliteTables::open(synced.path()).unwrap();
+    assert_eq!(restarted.last_bookmark().unwrap(), Some(Bookmark::new(1, Stamp::new(Epoch(0), Timestamp(2)))));
+    copy_files(&fixture.join("checkpoint"), checkpoint.path());
+    let mut loaded = SqliteTables::open(empty.path()).unwrap();
+    loaded.load(Some(checkpoint.path())).unwrap();
+    for tables in [&mut restarted, &mut loaded] {
+        for number in 3..=5 {
+            apply(tables, number, &fs::read(fixture.join(format!("record-{number}"))).unwrap());
+        }
+        assert!(content(&pin(tables)) == fs::read(fixture.join("last.db")).unwrap());
+    }
 }
