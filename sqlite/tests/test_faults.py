@@ -8,6 +8,7 @@ import signal
 import sqlite3
 import threading
 import time
+from collections import Counter
 from contextlib import closing
 
 import plimsoll_sqlite
@@ -20,7 +21,7 @@ PROCESSES = multiprocessing.get_context("spawn")
 
 
 def transfer(config, notes):
-    """Moves money for ever, and notes each answer as `committed ID` or `aborted ID`."""
+    """Moves money for ever. Notes each answer as `committed ID` or `aborted ID`, with `later-` if it was undecided."""
     connection = plimsoll_sqlite.connect(config, timeout=1, isolation_level=None)
     with open(notes, "a", buffering=1) as file:
         while True:
@@ -38,8 +39,8 @@ def transfer(config, notes):
             except sqlite3.OperationalError as error:
                 fate = "undecided" if error.sqlite_errorname == UNDECIDED else "aborted"
                 connection.rollback()
-                while fate == "undecided":
-                    fate = one(connection, "pragma plimsoll_fate")
+                while fate.endswith("undecided"):
+                    fate = "later-" + one(connection, "pragma plimsoll_fate")
                 time.sleep(0.05)
             file.write(f"{fate} {name}\n")
 
@@ -182,7 +183,9 @@ class FaultTest(ClusterTest):
             program.join()
         self.leading(2).execute("update t set a = 1")
         done = {str(name) for (name,) in self.db.execute("select id from done")}
-        for fate, name in map(str.split, notes.read_text().splitlines()):
-            self.assertIn(fate, ["committed" if name in done else "aborted", "unknown"], name)
+        answers = [line.split() for line in notes.read_text().splitlines()]
+        print(Counter(fate for fate, _ in answers))
+        for fate, name in answers:
+            self.assertEqual(fate.removeprefix("later-"), "committed" if name in done else "aborted", name)
         self.assertEqual(one(self.db, "select sum(money) from accounts"), 0)
         self.assert_identical_files()

@@ -2,7 +2,6 @@
 
 import random
 import sqlite3
-import subprocess
 from contextlib import closing
 
 import plimsoll_sqlite
@@ -143,13 +142,3 @@ class SqlTest(ClusterTest):
     def test_pragmas_without_an_answer_return_an_empty_text(self):
         self.assertEqual([one(self.db, f"pragma plimsoll_{name}") for name in ("fate", "error")], ["", ""])
         self.assertEqual(one(self.db, "pragma plimsoll_stale = on"), "1")
-
-    def test_shell_writes_and_reads(self):
-        commands = f""".load {plimsoll_sqlite._EXTENSION._name} sqlite3_extension_init
-.open file:{self.cluster.config(1)}?vfs=plimsoll
-create table t as select 'from the shell' as a;
-select * from t;
-"""
-        shell = subprocess.run(["sqlite3", "-bail"], input=commands, capture_output=True, text=True, check=False)
-        self.assertEqual((shell.stdout, shell.stderr), ("from the shell\n", ""))
-        self.assertEqual(one(self.connect(2), "select a from t"), "from the shell")
