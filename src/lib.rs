@@ -120,6 +120,7 @@ pub use self::{
         TakeoverErrorKind, TakeoverOptions,
     },
     machine::{MachineError, Replicated, StateMachine},
+    os::background::sync_gently,
     security::{Credentials, SecurityError},
 };
 #[cfg(feature = "node")]

@@ -9,6 +9,7 @@ use rustix::fs::{AtFlags, CWD, linkat};
 
 use super::checksum::Pace;
 use super::{AtPath as _, Checkpoint, CheckpointStore, CheckpointWriter, MANIFEST, remove_wrapper, sync};
+use crate::os::background::sync_gently;
 
 /// The length of one step of a copy.
 const COPY_BYTES: u64 = 64 << 20;
@@ -64,7 +65,7 @@ impl Checkpoint {
         let mut copy = File::options().write(true).create_new(true).mode(mode).open(to).at("create", to)?;
         loop {
             match io::copy(&mut (&file).take(COPY_BYTES), &mut copy).at("copy a file to", to)? {
-                0 => return copy.sync_all().at("flush", to),
+                0 => return sync_gently(&copy).at("flush", to),
                 copied if !pace(copied as usize) => return Err(io::ErrorKind::Interrupted.into()),
                 _ => {}
             }

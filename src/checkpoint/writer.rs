@@ -18,6 +18,7 @@ use super::{
 use super::{
     create_private, is_own, lock, lock_file, open_directory, remove_if_unused, remove_wrapper, write_manifest,
 };
+use crate::os::background::sync_gently;
 use crate::os::flock::LockedFile;
 use crate::os::random::random_u64;
 use crate::types::{ClusterId, Index, TableDigest};
@@ -268,7 +269,7 @@ fn list_files(store: &CheckpointStore, directory: &Path, kind: ChecksumKind) -> 
 pub(super) fn sync_file(directory: &Path, name: String, kind: ChecksumKind) -> io::Result<CheckpointFile> {
     let path = directory.join(&name);
     let file = File::open(&path).at("open", &path)?;
-    file.sync_all().at("flush", &path)?;
+    sync_gently(&file).at("flush", &path)?;
     let (len_bytes, checksum) = kind.sum(file, &mut |_| true).at("read", &path)?;
     Ok(CheckpointFile { name, len_bytes, checksum, is_linked: false })
 }

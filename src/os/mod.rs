@@ -1,7 +1,6 @@
 //! Services of Linux that the rest of the crate shares: cores, clocks, threads, forks, waiting, and files.
 
 pub(crate) mod affinity;
-#[cfg(feature = "node")]
 pub(crate) mod background;
 #[cfg(feature = "node")]
 pub(crate) mod boot;

@@ -191,6 +191,11 @@ impl WorkingFile {
         self.file.sync_data().map_err(at_path(&self.path))
     }
 
+    /// Looks at the whole file, so it pays only if much is new.
+    pub(super) fn sync_gently(&self) -> io::Result<()> {
+        plimsoll::sync_gently(&self.file).map_err(at_path(&self.path))
+    }
+
     pub(super) fn damage(&self) -> io::Error {
         at_path(&self.path)(damage())
     }

@@ -85,7 +85,7 @@ pub(super) fn export(arguments: &ExportArguments) -> Result<CommandResult, Comma
         None => ask_engine(arguments, scratch.path())?,
     };
     let publish = || {
-        File::open(&written)?.sync_all()?;
+        plimsoll::sync_gently(&File::open(&written)?)?;
         renameat_with(CWD, &written, CWD, &target, RenameFlags::NOREPLACE)
             .or_else(|_| fs::hard_link(&written, &target))?;
         File::open(parent)?.sync_all()?;

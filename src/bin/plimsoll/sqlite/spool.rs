@@ -56,6 +56,6 @@ impl PartSpool {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        plimsoll::sync_gently(&self.file)
     }
 }

@@ -190,7 +190,7 @@ impl SqliteTables {
         let file = self.shared.file();
         let Some(sum) = file.sum() else { return not_now() };
         self.join_background()?;
-        file.sync()?;
+        if self.unsynced_bytes > UNSYNCED_BYTES_MAX { file.sync_gently() } else { file.sync() }?;
         self.spool.iter().try_for_each(PartSpool::sync)?;
         self.handle.sync_all()?;
         let Bookmark { history, stamp, .. } = self.bookmark;
@@ -293,7 +293,7 @@ impl Engine for SqliteTables {
         self.join_background()?;
         let file = self.shared.file();
         let spool = self.spool.as_ref().map(PartSpool::pin).transpose()?;
-        let sync = move || file.sync().and_then(|()| spool.iter().try_for_each(PartSpool::sync));
+        let sync = move || file.sync_gently().and_then(|()| spool.iter().try_for_each(PartSpool::sync));
         self.background = Some(std::thread::Builder::new().name("sqlite-sync".to_owned()).spawn(sync)?);
         self.background_syncs += 1;
         self.unsynced_bytes = 0;
