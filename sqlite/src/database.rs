@@ -19,9 +19,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use libsqlite3_sys::{SQLITE_BUSY, SQLITE_BUSY_SNAPSHOT, SQLITE_LOCK_NONE, SQLITE_LOCK_RESERVED, SQLITE_READONLY};
-use libsqlite3_sys::{SQLITE_IOERR_LOCK, SQLITE_IOERR_READ, SQLITE_IOERR_WRITE};
+use libsqlite3_sys::{SQLITE_CANTOPEN, SQLITE_IOERR_LOCK, SQLITE_IOERR_READ, SQLITE_IOERR_WRITE, SQLITE_PERM};
 
 use crate::changes::ChangeMap;
+use crate::fates::UndecidedCommit;
 use crate::host::{HostConnection, SqlFailure};
 use crate::journal::scratch_failure;
 use crate::link::{CallPatience, EngineLink};
@@ -53,12 +54,13 @@ pub(crate) struct ReplicatedFile {
     link: Option<EngineLink>,
     shared: Option<SharedFiles>,
     snapshot: Option<SnapshotPlace>,
-    turn: Option<WriteTurn>,
+    pub(crate) turn: Option<WriteTurn>,
+    /// Whether the last request for the turn came too late. SQLite then tries again from the shared lock on.
+    has_missed_turn: bool,
     written: WrittenBlocks,
     len_bytes: u64,
     pub(crate) may_be_stale: bool,
-    /// The last commit whose fate was unknown when it returned.
-    pub(crate) undecided: Option<WriteTurn>,
+    pub(crate) undecided: UndecidedCommit,
     pub(crate) last_error: Option<String>,
 }
 
@@ -93,7 +95,7 @@ fn is_passing(error: &io::Error) -> bool {
 
 impl ReplicatedFile {
     /// Fails unless an engine runs, or has run since the machine's start.
-    pub(crate) fn open(socket: PathBuf, is_read_only: bool) -> io::Result<ReplicatedFile> {
+    pub(crate) fn open(socket: PathBuf, is_read_only: bool, host: HostConnection) -> io::Result<ReplicatedFile> {
         let link = match EngineLink::connect(&socket) {
             Err(error) if is_passing(&error) && error.kind() != ErrorKind::NotFound => None,
             Err(error) => {
@@ -107,15 +109,16 @@ impl ReplicatedFile {
         Ok(ReplicatedFile {
             socket,
             is_read_only,
-            host: HostConnection::default(),
+            host,
             link,
             shared: None,
             snapshot: None,
             turn: None,
+            has_missed_turn: false,
             written: WrittenBlocks::default(),
             len_bytes: 0,
             may_be_stale: false,
-            undecided: None,
+            undecided: UndecidedCommit::default(),
             last_error: None,
         })
     }
@@ -177,7 +180,9 @@ impl ReplicatedFile {
 
     fn begin(&mut self) -> io::Result<()> {
         let opening = self.shared.as_ref().map_or(0, |shared| shared.opening);
-        let wants_turn = !self.is_read_only && self.host.may_write();
+        // SQLite does not tell which database a statement writes.
+        let is_target = std::mem::take(&mut self.has_missed_turn) || !self.host.has_others();
+        let wants_turn = is_target && !self.is_read_only && self.host.may_write();
         let (place, turn) =
             match self.ask(&SqlRequest::Begin { opening, may_be_stale: self.may_be_stale, wants_turn })? {
                 SqlReply::Begun(place, turn) => (place, turn),
@@ -194,6 +199,7 @@ impl ReplicatedFile {
         }
         self.reset_to(Some(place));
         self.turn = turn;
+        self.last_error = None;
         Ok(())
     }
 
@@ -207,7 +213,9 @@ impl ReplicatedFile {
     }
 
     fn reserve(&mut self) -> Result<WriteTurn, SqlFailure> {
-        match self.ask_once(&SqlRequest::Reserve, LEAST_WAIT) {
+        let reply = self.ask_once(&SqlRequest::Reserve, LEAST_WAIT);
+        self.has_missed_turn = matches!(reply, Ok(SqlReply::Busy | SqlReply::Outdated));
+        match reply {
             Ok(SqlReply::Reserved(turn)) => Ok(turn),
             Ok(SqlReply::Busy) => Err(SqlFailure::new(SQLITE_BUSY, "another connection writes")),
             Ok(SqlReply::Follows) => {
@@ -263,6 +271,12 @@ impl ReplicatedFile {
         if self.written.count() == 0 {
             return Ok(());
         }
+        self.undecided = UndecidedCommit::default();
+        // While a cursor is open, SQLite would repeat this commit's error for all later statements.
+        self.submit().inspect_err(|_| self.host.interrupt())
+    }
+
+    fn submit(&mut self) -> Result<(), SqlFailure> {
         let turn = self.turn;
         let patience = self.patience(LEAST_WAIT + Duration::from_secs(self.written.count() as u64) / BLOCKS_A_SECOND);
         let sent = self.send_blocks(patience);
@@ -279,7 +293,7 @@ impl ReplicatedFile {
             }
             Ok(SqlReply::Aborted(why)) => Err(SqlFailure::new(ABORTED, format!("the commit is aborted: {why}"))),
             answer => {
-                self.undecided = turn;
+                self.undecided = UndecidedCommit::note(turn);
                 let why = answer.map_or_else(|error| error.to_string(), |_| "the engine has stopped".to_owned());
                 Err(SqlFailure::new(UNDECIDED, format!("the commit is undecided: {why}; ask `PRAGMA plimsoll_fate`")))
             }
@@ -342,15 +356,27 @@ impl VfsFile for ReplicatedFile {
     }
 
     fn lock(&mut self, level: c_int) -> Result<(), SqlFailure> {
+        if !self.host.is_main() {
+            let why = "a replicated database cannot be attached; open it, and attach the other databases to it";
+            return Err(SqlFailure::new(SQLITE_CANTOPEN, why));
+        }
         if level < SQLITE_LOCK_RESERVED {
             // SQLite does not repeat a busy lock once the busy handler has given up.
             return self.begin().map_err(|error| match error.kind() {
                 ErrorKind::ResourceBusy => SqlFailure::new(SQLITE_BUSY, error),
-                ErrorKind::TimedOut => {
-                    SqlFailure::new(SQLITE_BUSY, "no leader has answered in time; see `plimsoll status`")
-                }
+                ErrorKind::TimedOut => SqlFailure::new(
+                    SQLITE_BUSY,
+                    "the engine or the leader has not answered in time; see `plimsoll status`",
+                ),
                 _ => SqlFailure::new(SQLITE_IOERR_LOCK, error),
             });
+        }
+        // Python ignores the result of closing a blob.
+        if level == SQLITE_LOCK_RESERVED && self.host.commits_with_blob() {
+            return Err(SqlFailure::new(
+                SQLITE_PERM,
+                "a blob can be written only within a transaction; run BEGIN first",
+            ));
         }
         if self.turn.is_none() {
             self.turn = Some(self.reserve()?);

@@ -6,6 +6,7 @@
 // host.rs      calls into SQLite: its log, the busy handler and the running statements
 // database.rs  the replicated file of one connection
 // pragmas.rs   its pragmas
+// fates.rs     its undecided commit
 // link.rs      its socket
 // overlay.rs   its uncommitted blocks
 // journal.rs   its private journal
@@ -14,6 +15,7 @@
 #[allow(dead_code, reason = "the engine uses the rest")]
 mod changes;
 mod database;
+mod fates;
 mod host;
 mod journal;
 mod link;

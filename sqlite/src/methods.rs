@@ -14,8 +14,9 @@ use crate::database::{ABORTED, ReplicatedFile};
 use crate::host::{SqlFailure, give_text};
 use crate::pragmas::{self, PragmaAnswer};
 
-/// SQLite would ignore an error in the second phase of such a commit.
-pub(crate) const SEVERAL_FILES: &str = "a transaction cannot change a replicated database and another file together";
+/// Such a commit could succeed in one file alone.
+pub(crate) const SEVERAL_FILES: &str =
+    "a transaction cannot write a replicated database and another file together; attach that file with mode=ro";
 
 pub(crate) trait VfsFile {
     /// Returns the number of bytes that lie before the file's end.
@@ -162,8 +163,10 @@ unsafe extern "C" fn control(handle: *mut sqlite3_file, what: c_int, argument: *
             let Some(file) = file.as_database() else { return Ok(SQLITE_NOTFOUND) };
             match what {
                 SQLITE_FCNTL_COMMIT_PHASETWO => file.commit()?,
-                // The argument is the name of a super-journal.
-                SQLITE_FCNTL_SYNC if !argument.is_null() => return Err(SqlFailure::new(ABORTED, SEVERAL_FILES)),
+                // The main database takes the first phase of a commit before all others.
+                SQLITE_FCNTL_SYNC if file.host.writes_other_file() => {
+                    return Err(SqlFailure::new(ABORTED, SEVERAL_FILES));
+                }
                 SQLITE_FCNTL_PDB => file.host.set_handle(argument),
                 SQLITE_FCNTL_BUSYHANDLER => file.host.set_busy_handler(argument),
                 SQLITE_FCNTL_PRAGMA => return pragma(file, &mut *argument.cast()),

@@ -5,11 +5,12 @@ use std::io::{self, ErrorKind};
 use libsqlite3_sys::{SQLITE_BUSY, SQLITE_ERROR};
 
 use crate::database::{ReplicatedFile, unexpected};
+use crate::fates;
 use crate::host::SqlFailure;
 use crate::protocol::{SqlReply, SqlRequest};
 
 const NAMES: &str = "plimsoll_lead, plimsoll_leader, plimsoll_leader_address, plimsoll_node, plimsoll_fate, \
-                     plimsoll_stale and plimsoll_error";
+                     plimsoll_transaction, plimsoll_stale and plimsoll_error";
 
 pub(crate) enum PragmaAnswer {
     /// SQLite runs the pragma.
@@ -52,7 +53,13 @@ pub(crate) fn run(file: &mut ReplicatedFile, name: &str, value: Option<&str>) ->
             Some(u8::from(file.may_be_stale).to_string())
         }
         ("plimsoll_error", None) => file.last_error.clone(),
-        ("plimsoll_fate", None) => find_fate(file)?.map(str::to_owned),
+        ("plimsoll_fate", transaction) => Some(find_fate(file, transaction)?.to_owned()),
+        ("plimsoll_transaction", None) => match file.turn {
+            Some(turn) => Some(fates::name(turn)),
+            None => {
+                return refuse("no transaction writes; ask after BEGIN IMMEDIATE or a write, and before the commit");
+            }
+        },
         ("plimsoll_lead" | "plimsoll_leader" | "plimsoll_leader_address" | "plimsoll_node", None) => {
             name_leader(file, &name)?
         }
@@ -64,15 +71,17 @@ pub(crate) fn run(file: &mut ReplicatedFile, name: &str, value: Option<&str>) ->
     Ok(PragmaAnswer::Row(row.unwrap_or_default()))
 }
 
-fn find_fate(file: &mut ReplicatedFile) -> Result<Option<&'static str>, SqlFailure> {
-    let Some(turn) = file.undecided else { return Ok(None) };
-    Ok(Some(match file.ask(&SqlRequest::Fate(turn)) {
+fn find_fate(file: &mut ReplicatedFile, transaction: Option<&str>) -> Result<&'static str, SqlFailure> {
+    let turn = transaction.map_or_else(|| file.undecided.find(), fates::parse).or_else(refuse)?;
+    let fate = match file.ask(&SqlRequest::Fate(turn)) {
         Ok(SqlReply::Committed(_)) => "committed",
         Ok(SqlReply::Aborted(_)) => "aborted",
         Ok(_) => "unknown",
-        Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ResourceBusy) => "undecided",
+        Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::ResourceBusy) => return Ok("undecided"),
         Err(error) => return refuse(error),
-    }))
+    };
+    fates::note_resolved(turn);
+    Ok(fate)
 }
 
 fn name_leader(file: &mut ReplicatedFile, name: &str) -> Result<Option<String>, SqlFailure> {

@@ -16,7 +16,7 @@ use libsqlite3_sys::{sqlite3, sqlite3_api_routines, sqlite3_file, sqlite3_vfs};
 use serde::Deserialize;
 
 use crate::database::{ABORTED, OPEN_FILES, ReplicatedFile};
-use crate::host::{self, LAST_ERROR, SqlFailure, call};
+use crate::host::{self, HostConnection, LAST_ERROR, SqlFailure, call};
 use crate::journal::ScratchFile;
 use crate::methods::{OpenFile, SEVERAL_FILES, VfsFile};
 use crate::protocol::socket_beside;
@@ -67,7 +67,7 @@ pub(crate) unsafe extern "C" fn sqlite3_extension_init(
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
     _: *mut sqlite3,
-    _: *mut *mut c_char,
+    error: *mut *mut c_char,
     api: *mut sqlite3_api_routines,
 ) -> c_int {
     static REGISTERING: Mutex<()> = Mutex::new(());
@@ -77,6 +77,10 @@ pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
     }
     // SAFETY: a registered VFS lives as long as the process.
     unsafe {
+        if call!(libversion_number()) < 3_039_000 {
+            *error = host::give_text("Plimsoll needs SQLite 3.39 or later; upgrade SQLite");
+            return SQLITE_ERROR;
+        }
         let system = call!(vfs_find(null()));
         if system.is_null() || !call!(vfs_find(NAME.as_ptr())).is_null() {
             return if system.is_null() { SQLITE_ERROR } else { SQLITE_OK };
@@ -91,8 +95,32 @@ pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
             xSleep: Some(sleep),
             ..*system
         };
-        call!(vfs_register(Box::into_raw(Box::new(LayeredVfs { own, system })).cast(), 0))
+        // SQLite declares an automatic extension without its parameters.
+        let guard = std::mem::transmute::<*const (), unsafe extern "C" fn()>(refuse_mistyped_uri as *const ());
+        match call!(auto_extension(Some(guard))) {
+            SQLITE_OK => call!(vfs_register(Box::into_raw(Box::new(LayeredVfs { own, system })).cast(), 0)),
+            code => code,
+        }
     }
+}
+
+/// Runs for each new connection of the process. If SQLite takes a URI for a path, it creates a plain file with that
+/// name, and no commit is replicated.
+unsafe extern "C" fn refuse_mistyped_uri(
+    connection: *mut sqlite3,
+    error: *mut *mut c_char,
+    _: *mut sqlite3_api_routines,
+) -> c_int {
+    // SAFETY: the connection has a main database, and SQLite frees the error.
+    unsafe {
+        let path = CStr::from_ptr(call!(db_filename(connection, c"main".as_ptr()))).to_string_lossy();
+        if !(path.contains("vfs=plimsoll") || path.contains("/file:") && path.ends_with(".toml")) {
+            return SQLITE_OK;
+        }
+        let remedy = "begin the name with file:, and turn URIs on, as with uri=true";
+        *error = host::give_text(&format!("{path} would be a plain file without replication; {remedy}"));
+    }
+    SQLITE_CANTOPEN
 }
 
 /// Returns the cause of this thread's last failure, or an empty text. It is valid until the thread's next failure.
@@ -116,8 +144,11 @@ fn find_socket(config: &Path) -> Result<PathBuf, SqlFailure> {
     let refuse = |what: &str| SqlFailure::new(SQLITE_CANTOPEN, format!("{} {what}", config.display()));
     let bytes = std::fs::read(config)
         .map_err(|error| refuse(&format!("cannot be read: {error}; give a node's file that this user may read")))?;
-    let file: NodeFile = toml::from_str(&encoding_rs::UTF_8.decode(&bytes).0)
-        .map_err(|error| refuse(&format!("is invalid: {}; it must be TOML in UTF-8", error.message())))?;
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    let file: NodeFile = toml::from_str(&text).map_err(|error| {
+        let line = 1 + text.bytes().take(error.span().unwrap_or_default().start).filter(|byte| *byte == b'\n').count();
+        refuse(&format!("is invalid in line {line}: {}; it must be TOML in UTF-8", error.message()))
+    })?;
     let socket = file.engine.and_then(|engine| engine.socket);
     let socket = socket.ok_or_else(|| refuse("lacks engine.socket; give the file of a node that has an engine"))?;
     if socket.starts_with("~") {
@@ -142,8 +173,9 @@ unsafe fn open_own(name: *const c_char, flags: c_int) -> Result<Option<Box<dyn V
     }
     // SAFETY: the parameters of the URI follow a database's name.
     let (path, vfs, lacks_locks) = unsafe {
-        let vfs = call!(uri_parameter(name, c"vfs".as_ptr()));
-        let lacks_locks = [c"nolock", c"immutable"].iter().any(|key| call!(uri_boolean(name, key.as_ptr(), 0)) != 0);
+        let [vfs, cache] = [c"vfs", c"cache"].map(|key| call!(uri_parameter(name, key.as_ptr())));
+        let lacks_locks = !cache.is_null() && CStr::from_ptr(cache) == c"shared"
+            || [c"nolock", c"immutable"].iter().any(|key| call!(uri_boolean(name, key.as_ptr(), 0)) != 0);
         (Path::new(OsStr::from_bytes(CStr::from_ptr(name).to_bytes())), !vfs.is_null(), lacks_locks)
     };
     let refuse = |what: &str| Err(SqlFailure::new(SQLITE_CANTOPEN, format!("{} {what}", path.display())));
@@ -157,9 +189,9 @@ unsafe fn open_own(name: *const c_char, flags: c_int) -> Result<Option<Box<dyn V
         };
     }
     if lacks_locks {
-        return refuse("cannot be opened without locks; remove nolock and immutable from the URI");
+        return refuse("needs a lock for each transaction; remove nolock, immutable and cache=shared from the URI");
     }
-    let file = ReplicatedFile::open(find_socket(path)?, flags & SQLITE_OPEN_READONLY != 0);
+    let file = ReplicatedFile::open(find_socket(path)?, flags & SQLITE_OPEN_READONLY != 0, HostConnection::new(name));
     Ok(Some(Box::new(file.map_err(|error| SqlFailure::new(SQLITE_CANTOPEN, error))?)))
 }
 

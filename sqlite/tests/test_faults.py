@@ -9,7 +9,7 @@ import sqlite3
 import threading
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, suppress
 
 import plimsoll_sqlite
 from nodes import NODES, PATIENCE, ClusterTest, one, wait_for
@@ -45,8 +45,10 @@ def transfer(config, notes):
             file.write(f"{fate} {name}\n")
 
 
-def count_up(config, times):
+def count_up(config, times, has_temporary_table):
     with closing(plimsoll_sqlite.connect(config, timeout=PATIENCE, isolation_level=None)) as connection:
+        if has_temporary_table:
+            connection.execute("create temp table scratch(a)")
         for _ in range(times):
             connection.execute("update t set a = a + 1")
 
@@ -82,7 +84,7 @@ class FaultTest(ClusterTest):
         return process, pipe
 
     def test_eight_processes_write_beside_a_reader(self):
-        writers = [self.spawn(count_up, self.cluster.config(1), 50) for _ in range(8)]
+        writers = [self.spawn(count_up, self.cluster.config(1), 50, number % 2) for number in range(8)]
         seen = []
         while any(writer.is_alive() for writer in writers):
             seen.append(one(self.db, "select a from t"))
@@ -104,6 +106,61 @@ class FaultTest(ClusterTest):
         self.assert_fails("SQLITE_BUSY", self.connect(1, timeout=3), "update t set a = 4")
         pipe.send("commit")
         self.assertEqual(pipe.recv(), "committed")
+
+    def test_frozen_writer_loses_its_turn_to_transactions_that_read_first(self):
+        os.kill(self.holder()[0].pid, signal.SIGSTOP)
+
+        def commits():
+            time.sleep(0.3)
+            with suppress(sqlite3.OperationalError):
+                return self.db.executescript("begin; select * from t; update t set a = 2; commit")
+            self.db.rollback()
+
+        wait_for("the turn", commits)
+        self.assertEqual(one(self.connect(2), "select a from t"), 2)
+
+    def test_signals_do_not_shorten_the_busy_timeout(self):
+        self.db.execute("begin immediate")
+        waiter = self.connect(1, timeout=2)
+        self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, lambda *_: None))
+        self.addCleanup(signal.setitimer, signal.ITIMER_REAL, 0)
+        signal.setitimer(signal.ITIMER_REAL, 0.005, 0.005)
+        began = time.monotonic()
+        self.assert_fails("SQLITE_BUSY", waiter, "update t set a = 1")
+        self.assertGreaterEqual(time.monotonic() - began, 2)
+
+    def commit_without_majority(self, connection):
+        """Leaves a commit undecided, and returns the name of its transaction."""
+        connection.executescript("pragma plimsoll_lead; begin; update t set a = a + 1; pragma busy_timeout = 0")
+        name = one(connection, "pragma plimsoll_transaction")
+        for node in (2, 3):
+            self.cluster.signal("node", node, signal.SIGSTOP)
+        with self.assertRaises(sqlite3.OperationalError) as caught:
+            connection.execute("commit")
+        for node in (2, 3):
+            self.cluster.signal("node", node, signal.SIGCONT)
+        self.assertEqual(caught.exception.sqlite_errorname, UNDECIDED)
+        return name
+
+    def test_open_cursor_does_not_repeat_an_undecided_commit(self):
+        cursor = self.db.execute("select * from t, json_each('[1, 2, 3]')")
+        self.commit_without_majority(self.db)
+        with self.assertRaisesRegex(sqlite3.OperationalError, "interrupted"):
+            self.db.execute("update t set a = 9")
+        cursor.close()
+        self.db.execute(f"pragma busy_timeout = {PATIENCE * 1000}")
+        fate = one(self.db, "pragma plimsoll_fate")
+        self.assertEqual(fate, ["aborted", "committed"][one(self.db, "select a from t")])
+
+    def test_fate_never_answers_for_the_commit_of_another_connection(self):
+        names = [self.commit_without_majority(self.db)]
+        other = self.connect(1)
+        first = one(other, f"pragma plimsoll_fate('{names[0]}')")
+        names.append(self.commit_without_majority(other))
+        self.assertIn(names[1], self.assert_fails("SQLITE_ERROR", self.db, "pragma plimsoll_fate"))
+        second = one(self.leading(2), f"pragma plimsoll_fate('{names[1]}')")
+        self.assertLessEqual({first, second}, {"committed", "aborted"})
+        self.assertEqual([first, second].count("committed"), one(self.connect(3), "select a from t"))
 
     def test_forked_child_gets_a_connection_of_its_own(self):
         child = multiprocessing.get_context("fork").Process(target=self.db.execute, args=["update t set a = 5"])

@@ -114,16 +114,35 @@ class SqlTest(ClusterTest):
         self.db.execute("vacuum into ?", [str(plain)])
         self.db.execute("attach ? as plain", [str(plain)])
         self.db.execute("insert into t select a + 1 from plain.t")
-        with closing(sqlite3.connect(plain.as_uri(), uri=True, isolation_level=None)) as outer:
-            outer.execute("attach ? as replicated", [f"{self.cluster.config(1).as_uri()}?vfs=plimsoll"])
-            for connection, tables in ((self.db, ("main.t", "plain.t")), (outer, ("replicated.t", "main.t"))):
-                connection.execute("begin")
-                for table in tables:
-                    connection.execute(f"delete from {table}")
-                with self.assertRaises(sqlite3.OperationalError) as caught:
-                    connection.execute("commit")
-                self.assertEqual(caught.exception.sqlite_errorname, "SQLITE_IOERR_ROLLBACK_ATOMIC")
-                self.assertEqual([one(connection, f"select count(*) from {table}") for table in tables], [2, 1])
+        for mode in ("synchronous = full", "synchronous = off", "plain.journal_mode = wal"):
+            self.db.executescript(f"pragma {mode}; begin; delete from main.t; delete from plain.t")
+            self.assert_fails("SQLITE_IOERR_ROLLBACK_ATOMIC", self.db, "commit")
+            self.assertEqual([one(self.db, f"select count(*) from {it}.t") for it in ("main", "plain")], [2, 1])
+        self.db.executescript(f"""
+            detach plain; attach '{plain.as_uri()}?mode=ro' as plain;
+            begin immediate; insert into t select a from plain.t; commit""")
+        self.assertEqual(one(self.connect(2), "select count(*) from t"), 3)
+
+    def test_statement_that_writes_elsewhere_needs_no_turn(self):
+        self.db.executescript("create table t as select 1 as a; begin immediate")
+        other = self.connect(1)
+        other.execute("vacuum into ?", [str(self.cluster.directory / "copy.db")])
+        other.executescript("begin; create temp table copy as select * from t")
+        self.db.executescript("update t set a = 2; commit; update t set a = 3")
+        other.executescript("commit; update t set a = a + (select a from copy)")
+        self.assertEqual(one(self.db, "select a from t"), 4)
+
+    def test_blob_is_written_only_within_a_transaction(self):
+        self.db.execute("create table t as select x'00' as a")
+        with self.assertRaises(sqlite3.OperationalError):
+            self.db.blobopen("t", "a", 1)
+        self.assertIn("BEGIN", one(self.db, "pragma plimsoll_error"))
+        self.db.execute("begin")
+        with self.db.blobopen("t", "a", 1) as blob:
+            blob.write(b"x")
+        self.db.execute("commit")
+        with self.connect(2).blobopen("t", "a", 1, readonly=True) as blob:
+            self.assertEqual(blob.read(), b"x")
 
     def test_what_cannot_work_is_refused(self):
         self.db.execute("create table t(a)")
@@ -136,9 +155,19 @@ class SqlTest(ClusterTest):
             with self.assertRaisesRegex(sqlite3.OperationalError, cause):
                 plimsoll_sqlite.connect(self.cluster.directory / name)
             self.assertFalse((self.cluster.directory / name).exists())
-        with self.assertRaises(sqlite3.OperationalError):
-            sqlite3.connect(f"{self.cluster.config(1).as_uri()}?vfs=plimsoll&nolock=1", uri=True)
+        uri = f"{self.cluster.config(1).as_uri()}?vfs=plimsoll"
+        for parameter in ("nolock=1", "cache=shared"):
+            with self.assertRaises(sqlite3.OperationalError):
+                sqlite3.connect(f"{uri}&{parameter}", uri=True)
+        for name in ("node.toml?vfs=plimsoll", "file:node.toml"):
+            with self.assertRaisesRegex(sqlite3.OperationalError, "without replication"):
+                sqlite3.connect(self.cluster.directory / name)
+        with closing(sqlite3.connect(":memory:", uri=True)) as outer:
+            for connection in (outer, self.db):
+                self.assert_fails("SQLITE_CANTOPEN", connection, f"attach '{uri}' as again")
 
-    def test_pragmas_without_an_answer_return_an_empty_text(self):
-        self.assertEqual([one(self.db, f"pragma plimsoll_{name}") for name in ("fate", "error")], ["", ""])
+    def test_pragmas_without_an_answer_say_so(self):
+        self.assertEqual(one(self.db, "pragma plimsoll_error"), "")
+        for pragma in ("fate", "fate('1-2')", "transaction"):
+            self.assert_fails("SQLITE_ERROR", self.db, f"pragma plimsoll_{pragma}")
         self.assertEqual(one(self.db, "pragma plimsoll_stale = on"), "1")

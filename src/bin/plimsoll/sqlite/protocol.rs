@@ -117,7 +117,7 @@ pub(crate) struct SnapshotPlace {
 }
 
 /// Identifies one attempt at a transaction, also for a later process of the engine.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WriteTurn {
     pub(crate) epoch: u32,
     pub(crate) token: u32,

@@ -80,7 +80,7 @@ impl SqlSession<'_> {
         let time = if self.writer.is_ok() { 4 * LOOK_TIME } else { Duration::MAX };
         if protocol::is_ready(socket, event, time) {
             *heard_at = Instant::now();
-        } else if heard_at.elapsed() >= SILENCE_MAX && self.service.writers.has_waiters() {
+        } else if heard_at.elapsed() >= SILENCE_MAX && self.service.writers.is_wanted_since(*heard_at) {
             self.writer = Err(format!("the program was silent for {SILENCE_MAX:?} while another writer waited"));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::file::{lock, random};
 
@@ -11,6 +11,7 @@ pub(super) struct WriterQueue {
     /// The first token has the turn.
     tokens: Mutex<VecDeque<u32>>,
     moved: Condvar,
+    joined_at: Mutex<Option<Instant>>,
 }
 
 /// A place in the queue, which ends with this value.
@@ -27,6 +28,7 @@ impl WriterQueue {
             token = random() as u32;
         }
         tokens.push_back(token);
+        *lock(&self.joined_at) = Some(Instant::now());
         QueuedWriter { queue: Arc::clone(self), token }
     }
 
@@ -34,8 +36,9 @@ impl WriterQueue {
         lock(&self.tokens).contains(&token)
     }
 
-    pub(super) fn has_waiters(&self) -> bool {
-        lock(&self.tokens).len() > 1
+    /// Returns whether a further writer waits, or has asked for the turn since then. Not all writers can wait.
+    pub(super) fn is_wanted_since(&self, since: Instant) -> bool {
+        lock(&self.tokens).len() > 1 || *lock(&self.joined_at) > Some(since)
     }
 }
 
