@@ -9,13 +9,13 @@ import importlib
 import os
 import pkgutil
 import sqlite3
-import test
 import unittest
 import weakref
 from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+import test
 from nodes import PATIENCE, ClusterTest
 
 test.__path__ += filter(None, [os.environ.get("CPYTHON_TESTS"), *map(str, Path("/usr/lib").glob("python3.*/test"))])

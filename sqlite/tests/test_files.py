@@ -71,7 +71,8 @@ class FileTest(ClusterTest):
     def test_export_refuses_a_backup_of_a_cluster_without_an_engine(self):
         cluster = self.new_cluster()
         for node in NODES:
-            cluster.config(node).write_text(re.sub(r"(?ms)^\[engine\]\n.*?(?=^\[|\Z)", "", cluster.config(node).read_text()))
+            config = cluster.config(node)
+            config.write_text(re.sub(r"(?ms)^\[engine\]\n.*?(?=^\[|\Z)", "", config.read_text()))
         plimsoll("create", "--config", cluster.config(1))
         for node in NODES:
             cluster.start("node", node)

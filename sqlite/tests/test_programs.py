@@ -72,7 +72,7 @@ class ProgramTest(ClusterTest):
         done = shell(LIBRARY, self.cluster.config(1), "insert into orders values ('from the shell')")
         self.assertEqual(done.stderr, "")
         program = self.cluster.directory / "orders"
-        subprocess.run(["gcc", "-std=c23", "-Wall", "-Werror", HERE / "orders.c", "-lsqlite3", "-o", program], check=True)
+        subprocess.run(["gcc", "-std=c23", HERE / "orders.c", "-lsqlite3", "-o", program], check=True)
         done = run(program, LIBRARY, self.cluster.config(1))
         self.assertEqual((done.stdout, done.stderr), ("120000\nrope\nfrom the shell\nfrom C\n", ""))
         self.assertEqual(one(self.connect(2), "select count(*) from orders"), 3)

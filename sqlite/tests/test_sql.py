@@ -128,8 +128,10 @@ class SqlTest(ClusterTest):
         other = self.connect(1)
         other.execute("vacuum into ?", [str(self.cluster.directory / "copy.db")])
         other.executescript("begin; create temp table copy as select * from t")
-        self.db.executescript("update t set a = 2; commit; update t set a = 3")
-        other.executescript("commit; update t set a = a + (select a from copy)")
+        self.db.commit()
+        self.db.execute("update t set a = 3")
+        other.commit()
+        other.execute("update t set a = a + (select a from copy)")
         self.assertEqual(one(self.db, "select a from t"), 4)
 
     def test_blob_is_written_only_within_a_transaction(self):
