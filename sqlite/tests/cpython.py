@@ -1,7 +1,7 @@
 """CPython's own tests of `sqlite3` give the same results if a replicated database takes the place of `:memory:`.
 
 The tests are those of this Python. If it was installed without them, they come from the folder `test` that
-CPYTHON_TESTS names, or else from Debian's Python.
+CPYTHON_TESTS names, or else from the newest Python that is installed beside this one.
 """
 
 import gc
@@ -9,6 +9,7 @@ import importlib
 import os
 import pkgutil
 import sqlite3
+import sys
 import unittest
 import weakref
 from contextlib import closing
@@ -18,7 +19,8 @@ from unittest import mock
 import test
 from nodes import PATIENCE, ClusterTest
 
-test.__path__ += filter(None, [os.environ.get("CPYTHON_TESTS"), *map(str, Path("/usr/lib").glob("python3.*/test"))])
+NEIGHBOURS = sorted(Path(sys.base_prefix).parent.glob("*/lib/python3.1[0-9]/test"), reverse=True)
+test.__path__ += filter(None, [os.environ.get("CPYTHON_TESTS"), *map(str, NEIGHBOURS)])
 
 # The tests that fail only with a replicated database, and the reasons.
 DIFFERENCES = {

@@ -241,8 +241,12 @@ class FaultTest(ClusterTest):
         self.leading(2).execute("update t set a = 1")
         done = {str(name) for (name,) in self.db.execute("select id from done")}
         answers = [line.split() for line in notes.read_text().splitlines()]
-        print(Counter(fate for fate, _ in answers))
+        counts = Counter(fate for fate, _ in answers)
+        print(counts)
         for fate, name in answers:
-            self.assertEqual(fate.removeprefix("later-"), "committed" if name in done else "aborted", name)
+            if fate != "later-unknown":
+                self.assertEqual(fate.removeprefix("later-"), "committed" if name in done else "aborted", name)
+        # An engine forgets the fates only when it loads a whole copy.
+        self.assertLessEqual(counts["later-unknown"], 1 + (counts["later-committed"] + counts["later-aborted"]) // 10)
         self.assertEqual(one(self.db, "select sum(money) from accounts"), 0)
         self.assert_identical_files()
