@@ -156,7 +156,7 @@ impl HostConnection {
         })
     }
 
-    /// Returns the open databases besides the main one: whether each is a lasting file, and whether it is being written.
+    /// Returns for each open database besides the main one whether it is a lasting file, and whether it is written.
     fn others(&self) -> impl Iterator<Item = (bool, bool)> {
         let connection = self.connection();
         let describe = move |number| {

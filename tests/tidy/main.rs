@@ -49,7 +49,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("ring::transport", &["io", "logging", "os::affinity", "os::reactor", "os::spin"]),
     ("log",             &["io", "raft::effects::Entries", "raft::effects::Span", "raft::Entries", "raft::Span"]),
     ("watermark",       &["log::bundle", "log::record"]),
-    ("checkpoint",      &["logging", "os::errno", "os::flock", "os::shell", "watermark"]),
+    ("checkpoint",      &["logging", "os::background", "os::errno", "os::flock", "os::shell", "watermark"]),
     ("lane",            &["identity", "io", "log", "raft", "watermark", "wire"]),
     ("health",          &["raft::Fitness", "raft::Role", "raft::succession", "wire::client"]),
     ("metrics",         &["health", "os::affinity", "wire::engine"]),
