@@ -394,6 +394,10 @@ mod tests {
         assert_eq!(choice.active_link(PEER), Some("udp"));
         assert_eq!(poll(&mut choice, 900, Some((0, false, false))), [DOWN]);
         assert_eq!(choice.active_link(PEER), None);
+        assert_eq!(
+            choice.changes.lines[1..3],
+            ["node 2: udp failed; using tcp", "node 2: using udp again instead of tcp"]
+        );
     }
 
     #[test]

@@ -15,17 +15,23 @@ fn shape_with(links: &[LinkKind]) -> ClusterOptions {
     ClusterOptions { links: links.to_vec(), ..small() }
 }
 
-fn count(cluster: &Cluster, line: &str) -> usize {
-    cluster.ids().into_iter().map(|id| cluster.log(id).matches(line).count()).sum()
+/// Returns whether the last message of a node about its links to a peer says that it uses `link`. The messages before
+/// it depend on which link came up first, and on whether the machine has stalled.
+pub(crate) fn uses_link(cluster: &Cluster, node: NodeId, peer: NodeId, link: LinkKind) -> bool {
+    let (log, subject) = (cluster.log(node), format!("] node {peer}: "));
+    let is_choice =
+        |line: &&str| line.contains(&subject) && (line.contains("using ") || line.contains("no link is up"));
+    log.lines().rfind(is_choice).is_some_and(|line| line.contains(&format!("using {link}")))
 }
 
-/// Submits records until `line` has occurred `times` times in the logs of all nodes.
-fn load_until(cluster: &Cluster, ledger: &mut Ledger, line: &str, times: usize) {
-    let until = Instant::now() + PATIENCE;
+/// Submits records until all nodes use `link` for all their peers.
+fn load_until(cluster: &Cluster, ledger: &mut Ledger, link: LinkKind) {
+    let (ids, until) = (cluster.ids(), Instant::now() + PATIENCE);
     ledger.load(8, |_| {
-        let is_reported = count(cluster, line) >= times;
-        assert!(is_reported || Instant::now() < until, "{line:?} not logged {times} times{}", cluster.all_log_tails());
-        is_reported
+        let is_used = |node: &NodeId| ids.iter().all(|peer| peer == node || uses_link(cluster, *node, *peer, link));
+        let is_done = ids.iter().all(is_used);
+        assert!(is_done || Instant::now() < until, "not all nodes use {link}{}", cluster.all_log_tails());
+        is_done
     });
 }
 
@@ -37,17 +43,16 @@ fn nodes_fail_over_to_the_second_link_and_back() {
     cluster.start_all().unwrap();
     cluster.await_leaders().unwrap();
     let mut ledger = Ledger::open(&cluster, 0);
-    // Each of three nodes reports it for two peers, whichever link was up first.
-    load_until(&cluster, &mut ledger, ": using udp", 6);
+    load_until(&cluster, &mut ledger, LinkKind::Udp);
     let acknowledged = ledger.acknowledged.len();
 
     proxies.cut_datagrams(true);
-    load_until(&cluster, &mut ledger, ": udp failed; using tcp", 6);
+    load_until(&cluster, &mut ledger, LinkKind::Tcp);
     let on_tcp = ledger.acknowledged.len();
     ledger.load(8, |ledger| ledger.acknowledged.len() >= on_tcp + 200);
 
     proxies.cut_datagrams(false);
-    load_until(&cluster, &mut ledger, ": using udp again instead of tcp", 6);
+    load_until(&cluster, &mut ledger, LinkKind::Udp);
     let again = ledger.acknowledged.len();
     ledger.load(8, |ledger| ledger.acknowledged.len() >= again + 200);
     ledger.await_outcomes();

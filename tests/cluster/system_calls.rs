@@ -12,6 +12,7 @@ use plimsoll::types::{NodeId, ShardId};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::ledger::Ledger;
+use crate::links::uses_link;
 use crate::proxy::Proxies;
 use crate::support::KillOnDrop;
 use crate::{cluster, stable, support, turn, wait_for};
@@ -111,11 +112,8 @@ fn load_until(cluster: &Cluster, ledger: &mut Ledger, before: &str, line: &str) 
 
 /// Waits until the traced node uses its preferred link for both peers.
 fn await_preferred(cluster: &Cluster, link: LinkKind) {
-    for peer in [1, 3] {
-        wait_for(format!("node {TRACED} uses {link} for node {peer}"), || {
-            let (log, subject) = (cluster.log(TRACED), format!("] node {peer}: "));
-            log.lines().rfind(|line| line.contains(&subject)).is_some_and(|it| it.contains(&format!("using {link}")))
-        });
+    for peer in [NodeId(1), NodeId(3)] {
+        wait_for(format!("node {TRACED} uses {link} for node {peer}"), || uses_link(cluster, TRACED, peer, link));
     }
 }
 
