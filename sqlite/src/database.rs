@@ -21,9 +21,11 @@ use std::time::{Duration, Instant};
 use libsqlite3_sys::{SQLITE_BUSY, SQLITE_BUSY_SNAPSHOT, SQLITE_LOCK_NONE, SQLITE_LOCK_RESERVED, SQLITE_READONLY};
 use libsqlite3_sys::{SQLITE_CANTOPEN, SQLITE_IOERR_LOCK, SQLITE_IOERR_READ, SQLITE_IOERR_WRITE, SQLITE_PERM};
 
+use crate::busy::BusyHandler;
 use crate::changes::ChangeMap;
+use crate::connection::HostConnection;
 use crate::fates::UndecidedCommit;
-use crate::host::{HostConnection, SqlFailure};
+use crate::host::SqlFailure;
 use crate::journal::scratch_failure;
 use crate::link::{CallPatience, EngineLink};
 use crate::methods::VfsFile;
@@ -51,11 +53,14 @@ pub(crate) struct ReplicatedFile {
     socket: PathBuf,
     is_read_only: bool,
     pub(crate) host: HostConnection,
+    pub(crate) busy: BusyHandler,
+    /// Whether a connection has opened the file. A second one would share its cache, and thus its snapshot.
+    pub(crate) is_claimed: bool,
     link: Option<EngineLink>,
     shared: Option<SharedFiles>,
     snapshot: Option<SnapshotPlace>,
     pub(crate) turn: Option<WriteTurn>,
-    /// Whether the last request for the turn came too late. SQLite then tries again from the shared lock on.
+    /// Whether the last request for the turn came too late.
     has_missed_turn: bool,
     written: WrittenBlocks,
     len_bytes: u64,
@@ -110,6 +115,8 @@ impl ReplicatedFile {
             socket,
             is_read_only,
             host,
+            busy: BusyHandler::default(),
+            is_claimed: false,
             link,
             shared: None,
             snapshot: None,
@@ -124,7 +131,7 @@ impl ReplicatedFile {
     }
 
     fn patience(&self, least: Duration) -> CallPatience {
-        CallPatience { host: self.host, least }
+        CallPatience { busy: self.busy, least }
     }
 
     /// Uses the present socket, and closes it after an error. The engine then drops the snapshot and the turn.
@@ -167,7 +174,7 @@ impl ReplicatedFile {
             };
             match connected.and_then(|()| self.ask_once(request, end.saturating_duration_since(Instant::now()))) {
                 Err(error) if is_passing(&error) => {
-                    if std::mem::take(&mut is_first) || self.host.is_patient() {
+                    if std::mem::take(&mut is_first) || self.busy.is_patient() {
                         continue;
                     }
                     let what = format!("no engine runs at {}; start `plimsoll sqlite`", self.socket.display());
@@ -178,11 +185,17 @@ impl ReplicatedFile {
         }
     }
 
+    /// Returns whether the shared lock is surely for a write of this file. It then waits for the turn, so that the
+    /// snapshot is still current afterwards. SQLite does not tell which of several databases a statement writes, until
+    /// the statement asks for the reserved lock. If that comes too late, SQLite begins again.
+    fn will_write(&mut self) -> bool {
+        let is_target = std::mem::take(&mut self.has_missed_turn) || !self.host.has_others();
+        is_target && !self.is_read_only && self.host.may_write()
+    }
+
     fn begin(&mut self) -> io::Result<()> {
         let opening = self.shared.as_ref().map_or(0, |shared| shared.opening);
-        // SQLite does not tell which database a statement writes.
-        let is_target = std::mem::take(&mut self.has_missed_turn) || !self.host.has_others();
-        let wants_turn = is_target && !self.is_read_only && self.host.may_write();
+        let wants_turn = self.will_write();
         let (place, turn) =
             match self.ask(&SqlRequest::Begin { opening, may_be_stale: self.may_be_stale, wants_turn })? {
                 SqlReply::Begun(place, turn) => (place, turn),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 
-use crate::host::HostConnection;
+use crate::busy::BusyHandler;
 use crate::protocol::{self, FrameInbox, SILENCE_MAX, SqlReply, SqlRequest};
 
 pub(crate) struct EngineLink {
@@ -34,7 +34,7 @@ struct WriterPulse {
 /// How long a call waits for the engine: for the busy timeout, and at least for this time.
 #[derive(Clone, Copy)]
 pub(crate) struct CallPatience {
-    pub(crate) host: HostConnection,
+    pub(crate) busy: BusyHandler,
     pub(crate) least: Duration,
 }
 
@@ -57,13 +57,13 @@ impl EngineLink {
         let mut pulse = self.line.lock();
         pulse.is_wanted &= !matches!(request, SqlRequest::End { .. } | SqlRequest::Write { is_last: true, .. });
         protocol::send(&self.line.socket, request, payload, &[], &mut |socket, event| {
-            patience.host.wait(socket, event, end)
+            patience.busy.wait(socket, event, end)
         })
     }
 
     pub(crate) fn receive(&mut self, patience: CallPatience) -> io::Result<SqlReply> {
         let end = Instant::now() + patience.least;
-        match self.inbox.receive(&self.line.socket, &mut |socket, event| patience.host.wait(socket, event, end))? {
+        match self.inbox.receive(&self.line.socket, &mut |socket, event| patience.busy.wait(socket, event, end))? {
             SqlReply::Failed(why) => Err(io::Error::other(why)),
             reply => Ok(reply),
         }

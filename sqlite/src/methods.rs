@@ -5,11 +5,12 @@
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::slice;
 
+use libsqlite3_sys::{SQLITE_CANTOPEN, SQLITE_FCNTL_SYNC, SQLITE_IOERR_SHORT_READ, SQLITE_NOTFOUND, SQLITE_OK};
 use libsqlite3_sys::{SQLITE_FCNTL_BUSYHANDLER, SQLITE_FCNTL_COMMIT_PHASETWO, SQLITE_FCNTL_PDB, SQLITE_FCNTL_PRAGMA};
-use libsqlite3_sys::{SQLITE_FCNTL_SYNC, SQLITE_IOERR_SHORT_READ, SQLITE_NOTFOUND, SQLITE_OK};
 use libsqlite3_sys::{SQLITE_IOCAP_POWERSAFE_OVERWRITE, SQLITE_IOCAP_SAFE_APPEND, SQLITE_IOCAP_SEQUENTIAL};
 use libsqlite3_sys::{sqlite3_file, sqlite3_io_methods};
 
+use crate::busy::BusyHandler;
 use crate::database::{ABORTED, ReplicatedFile};
 use crate::host::{SqlFailure, give_text};
 use crate::pragmas::{self, PragmaAnswer};
@@ -17,6 +18,9 @@ use crate::pragmas::{self, PragmaAnswer};
 /// Such a commit could succeed in one file alone.
 pub(crate) const SEVERAL_FILES: &str =
     "a transaction cannot write a replicated database and another file together; attach that file with mode=ro";
+
+/// The file control with which each new connection claims its file. A second claim gets `SQLITE_CANTOPEN`.
+pub(crate) const CLAIM: c_int = i32::from_be_bytes(*b"Plim");
 
 pub(crate) trait VfsFile {
     /// Returns the number of bytes that lie before the file's end.
@@ -168,7 +172,8 @@ unsafe extern "C" fn control(handle: *mut sqlite3_file, what: c_int, argument: *
                     return Err(SqlFailure::new(ABORTED, SEVERAL_FILES));
                 }
                 SQLITE_FCNTL_PDB => file.host.set_handle(argument),
-                SQLITE_FCNTL_BUSYHANDLER => file.host.set_busy_handler(argument),
+                SQLITE_FCNTL_BUSYHANDLER => file.busy = BusyHandler::new(argument),
+                CLAIM if std::mem::replace(&mut file.is_claimed, true) => return Ok(SQLITE_CANTOPEN),
                 SQLITE_FCNTL_PRAGMA => return pragma(file, &mut *argument.cast()),
                 _ => return Ok(SQLITE_NOTFOUND),
             }

@@ -15,10 +15,12 @@ use libsqlite3_sys::{SQLITE_OPEN_MAIN_DB, SQLITE_OPEN_MAIN_JOURNAL, SQLITE_OPEN_
 use libsqlite3_sys::{sqlite3, sqlite3_api_routines, sqlite3_file, sqlite3_vfs};
 use serde::Deserialize;
 
+use crate::busy;
+use crate::connection::HostConnection;
 use crate::database::{ABORTED, OPEN_FILES, ReplicatedFile};
-use crate::host::{self, HostConnection, LAST_ERROR, SqlFailure, call};
+use crate::host::{self, LAST_ERROR, SqlFailure, call};
 use crate::journal::ScratchFile;
-use crate::methods::{OpenFile, SEVERAL_FILES, VfsFile};
+use crate::methods::{CLAIM, OpenFile, SEVERAL_FILES, VfsFile};
 use crate::protocol::socket_beside;
 
 const NAME: &CStr = c"plimsoll";
@@ -96,7 +98,7 @@ pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
             ..*system
         };
         // SQLite declares an automatic extension without its parameters.
-        let guard = std::mem::transmute::<*const (), unsafe extern "C" fn()>(refuse_mistyped_uri as *const ());
+        let guard = std::mem::transmute::<*const (), unsafe extern "C" fn()>(check_connection as *const ());
         match call!(auto_extension(Some(guard))) {
             SQLITE_OK => call!(vfs_register(Box::into_raw(Box::new(LayeredVfs { own, system })).cast(), 0)),
             code => code,
@@ -104,21 +106,27 @@ pub(crate) unsafe extern "C" fn plimsoll_sqlite_register(
     }
 }
 
-/// Runs for each new connection of the process. If SQLite takes a URI for a path, it creates a plain file with that
-/// name, and no commit is replicated.
-unsafe extern "C" fn refuse_mistyped_uri(
+/// Runs for each new connection of the process, and refuses two mistakes that no VFS learns of. If SQLite takes a URI
+/// for a path, it creates a plain file with that name. If the connection shares a cache, it reads without a lock.
+unsafe extern "C" fn check_connection(
     connection: *mut sqlite3,
     error: *mut *mut c_char,
     _: *mut sqlite3_api_routines,
 ) -> c_int {
     // SAFETY: the connection has a main database, and SQLite frees the error.
     unsafe {
-        let path = CStr::from_ptr(call!(db_filename(connection, c"main".as_ptr()))).to_string_lossy();
-        if !(path.contains("vfs=plimsoll") || path.contains("/file:") && path.ends_with(".toml")) {
+        let name = call!(db_filename(connection, c"main".as_ptr()));
+        let path = CStr::from_ptr(name).to_string_lossy();
+        let what = if path.contains("vfs=plimsoll") || path.contains("/file:") && path.ends_with(".toml") {
+            "would be a plain file without replication; begin the name with file:, and turn URIs on, as with uri=true"
+        } else if replicated_ending(name).is_some()
+            && call!(file_control(connection, c"main".as_ptr(), CLAIM, null_mut())) == SQLITE_CANTOPEN
+        {
+            "would share the cache and the snapshot of another connection; open it with SQLITE_OPEN_PRIVATECACHE"
+        } else {
             return SQLITE_OK;
-        }
-        let remedy = "begin the name with file:, and turn URIs on, as with uri=true";
-        *error = host::give_text(&format!("{path} would be a plain file without replication; {remedy}"));
+        };
+        *error = host::give_text(&format!("{path} {what}"));
     }
     SQLITE_CANTOPEN
 }
@@ -241,7 +249,7 @@ unsafe extern "C" fn access(vfs: *mut sqlite3_vfs, name: *const c_char, flags: c
 }
 
 unsafe extern "C" fn sleep(vfs: *mut sqlite3_vfs, microseconds: c_int) -> c_int {
-    if host::sleep_until_answer(Duration::from_micros(microseconds.max(0) as u64)) {
+    if busy::sleep_until_answer(Duration::from_micros(microseconds.max(0) as u64)) {
         return microseconds;
     }
     // SAFETY: the arguments are from SQLite.

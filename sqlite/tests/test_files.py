@@ -67,6 +67,13 @@ class FileTest(ClusterTest):
             plimsoll("sqlite", "export", cluster.directory / name, *source)
         self.assertEqual([rows(cluster.directory / name) for name in sources], [[1, 2, 3], [1, 2, 3], [1, 2]])
         self.assertIn("exists", plimsoll("sqlite", "export", cluster.directory / "early", *sources["now"], code=2))
+        longest = max((path for path in series.rglob("*") if path.is_file()), key=lambda path: path.stat().st_size)
+        with longest.open("r+b") as file:
+            file.seek(longest.stat().st_size // 2)
+            file.write(b"damage")
+        damaged = cluster.directory / "damaged"
+        self.assertIn(longest.name, plimsoll("sqlite", "export", damaged, *sources["last"], code=2))
+        self.assertFalse(damaged.exists())
 
     def test_export_refuses_a_backup_of_a_cluster_without_an_engine(self):
         cluster = self.new_cluster()

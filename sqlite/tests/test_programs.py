@@ -26,6 +26,18 @@ import plimsoll_sqlite
 print(*plimsoll_sqlite.connect(sys.argv[1], timeout=120).execute("select item from orders").fetchone())
 """
 
+SHARED_CACHE = """
+import _sqlite3, ctypes, sys
+import plimsoll_sqlite
+ctypes.CDLL(getattr(_sqlite3, "__file__", None)).sqlite3_enable_shared_cache(1)
+first = plimsoll_sqlite.connect(sys.argv[1], timeout=120)
+print(*first.execute("select item from orders").fetchone())
+try:
+    plimsoll_sqlite.connect(sys.argv[1])
+finally:
+    print(*first.execute("select item from orders").fetchone())
+"""
+
 
 def run(*command, **options):
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False, **options)
@@ -89,9 +101,21 @@ class ProgramTest(ClusterTest):
             connection = plimsoll_sqlite.connect(saved, timeout=PATIENCE)
             self.addCleanup(connection.close)
             self.assertEqual(one(connection, "select item from orders"), "rope")
-        saved.write_text(config.read_text(), "utf-32")
-        with self.assertRaisesRegex(sqlite3.OperationalError, "TOML in UTF-8"):
-            plimsoll_sqlite.connect(saved)
+        for encoding, newline in (("utf-32", "\n"), ("utf-16-le", "\n"), ("utf-8", "\r")):
+            saved.write_text(config.read_text(), encoding, newline=newline)
+            with self.assertRaisesRegex(sqlite3.OperationalError, "TOML in UTF-8"):
+                plimsoll_sqlite.connect(saved)
+
+    def test_socket_in_a_home_directory_is_refused(self):
+        config = self.cluster.directory / "home.toml"
+        config.write_text('engine.socket = "~/engine.sock"')
+        with self.assertRaisesRegex(sqlite3.OperationalError, "write the absolute path"):
+            plimsoll_sqlite.connect(config)
+
+    def test_connections_cannot_share_a_cache(self):
+        done = run(sys.executable, "-c", SHARED_CACHE, self.cluster.config(2))
+        self.assertEqual(done.stdout, "rope\nrope\n")
+        self.assertIn("SQLITE_OPEN_PRIVATECACHE", done.stderr)
 
     @unittest.skipUnless(os.geteuid() == 0 or os.environ.get("PLIMSOLL_NO_SKIPS"), "needs root")
     def test_only_the_group_of_the_node_has_access(self):

@@ -97,6 +97,8 @@ const UNSAFE_FILES: &[&str] = &[
     "bench/src/widths/c_interface.rs",
     "bench/src/widths/stopwatch.rs",
     "examples/engine/pool.rs",
+    "sqlite/src/busy.rs",
+    "sqlite/src/connection.rs",
     "sqlite/src/host.rs",
     "sqlite/src/methods.rs",
     "sqlite/src/vfs.rs",
