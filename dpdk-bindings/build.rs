@@ -23,8 +23,7 @@ mod link {
 
     /// Libraries that the shim may call. Versions before 23.11 have the log in the EAL. The drivers are plugins, which
     /// libdpdk loads at its start.
-    const LIBRARIES: [&str; 8] =
-        ["rte_ethdev", "rte_net", "rte_mbuf", "rte_mempool", "rte_ring", "rte_timer", "rte_eal", "rte_log"];
+    const LIBRARIES: [&str; 7] = ["rte_ethdev", "rte_net", "rte_mbuf", "rte_mempool", "rte_ring", "rte_eal", "rte_log"];
 
     pub(super) fn build() -> Result<(), String> {
         let version = pkg_config("--modversion")?;

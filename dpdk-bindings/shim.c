@@ -2,7 +2,9 @@
  * Plimsoll needs. src/lib.rs documents them. */
 
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <errno.h>
+#include <link.h>
 #include <net/if.h>
 #include <netpacket/packet.h>
 #include <stdio.h>
@@ -21,7 +23,6 @@
 #include <rte_log.h>
 #include <rte_mbuf.h>
 #include <rte_ring.h>
-#include <rte_timer.h>
 
 struct plimsoll_port_info {
     char driver[32];
@@ -156,10 +157,26 @@ int plimsoll_dpdk_port_configure(uint16_t port, uint16_t queues, uint16_t mtu, i
     return rte_eth_dev_configure(port, queues, queues, &conf);
 }
 
+static int find_timers(struct dl_phdr_info *library, size_t, void *path)
+{
+    if (strstr(library->dlpi_name, "/librte_timer.so") == NULL)
+        return 0;
+    *(const char **)path = library->dlpi_name;
+    return 1;
+}
+
+/* A driver that sets timers loads their library. Other machines may lack it, so the shim does not link it. */
 void plimsoll_dpdk_run_timers(void)
 {
-    if (rte_lcore_id() != LCORE_ID_ANY)
-        (void)rte_timer_manage();
+    static int (*manage)(void);
+    const char *path = NULL;
+    if (manage == NULL && dl_iterate_phdr(find_timers, &path) != 0) {
+        void *library = dlopen(path, RTLD_NOW | RTLD_NOLOAD);
+        void *function = library == NULL ? NULL : dlsym(library, "rte_timer_manage");
+        memcpy(&manage, &function, sizeof manage);
+    }
+    if (manage != NULL && rte_lcore_id() != LCORE_ID_ANY)
+        (void)manage();
 }
 
 int plimsoll_dpdk_port_keep_address(uint16_t port, const uint8_t *mac)
