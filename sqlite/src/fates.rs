@@ -1,14 +1,16 @@
 //! Names transactions, and finds the commit that `PRAGMA plimsoll_fate` means.
 
-use std::cell::Cell;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::protocol::WriteTurn;
 
 const ADVICE: &str = "with a pool, get `PRAGMA plimsoll_transaction` before the commit, and pass it to plimsoll_fate";
 
-thread_local! {
-    /// This thread's last undecided commit, until it has got that fate. A pool may give the thread another connection.
-    static OF_THREAD: Cell<Option<WriteTurn>> = const { Cell::new(None) };
+/// Returns the undecided commits whose fates this process has not got yet. A caller can only mean one of them, but a
+/// pool may have given it another connection and another thread.
+fn unresolved() -> MutexGuard<'static, Vec<WriteTurn>> {
+    static UNRESOLVED: Mutex<Vec<WriteTurn>> = Mutex::new(Vec::new());
+    UNRESOLVED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The last commit of a connection, if its fate was unknown when it returned.
@@ -17,24 +19,27 @@ pub(crate) struct UndecidedCommit(Option<WriteTurn>);
 
 impl UndecidedCommit {
     pub(crate) fn note(turn: Option<WriteTurn>) -> UndecidedCommit {
-        OF_THREAD.set(turn);
+        unresolved().extend(turn);
         UndecidedCommit(turn)
     }
 
     /// Returns the commit, unless the caller may mean another one.
     pub(crate) fn find(&self) -> Result<WriteTurn, String> {
-        match (self.0, OF_THREAD.get()) {
-            (_, Some(other)) if self.0 != Some(other) => Err(format!(
-                "this thread's last undecided commit is '{}', which is not this connection's last commit; {ADVICE}",
-                name(other)
+        let own = self.0.ok_or_else(|| format!("this connection's last commit was not undecided; {ADVICE}"))?;
+        match unresolved().iter().rfind(|other| **other != own) {
+            Some(other) => Err(format!(
+                "this connection's last commit is '{}', but the process also lacks the fate of '{}'; pass the name \
+                 that you mean; {ADVICE}",
+                name(own),
+                name(*other)
             )),
-            (own, _) => own.ok_or_else(|| format!("this connection's last commit was not undecided; {ADVICE}")),
+            None => Ok(own),
         }
     }
 }
 
 pub(crate) fn note_resolved(turn: WriteTurn) {
-    OF_THREAD.set(OF_THREAD.get().filter(|known| *known != turn));
+    unresolved().retain(|known| *known != turn);
 }
 
 pub(crate) fn name(turn: WriteTurn) -> String {

@@ -9,6 +9,7 @@ import sqlite3
 import threading
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import plimsoll_sqlite
@@ -154,10 +155,16 @@ class FaultTest(ClusterTest):
 
     def test_fate_never_answers_for_the_commit_of_another_connection(self):
         names = [self.commit_without_majority(self.db)]
-        other = self.connect(1)
-        first = one(other, f"pragma plimsoll_fate('{names[0]}')")
-        names.append(self.commit_without_majority(other))
-        self.assertIn(names[1], self.assert_fails("SQLITE_ERROR", self.db, "pragma plimsoll_fate"))
+        first = one(self.connect(1), f"pragma plimsoll_fate('{names[0]}')")
+
+        def commit_elsewhere():
+            with closing(self.cluster.connect(1)) as other:
+                return self.commit_without_majority(other)
+
+        with ThreadPoolExecutor() as pool:
+            names.append(pool.submit(commit_elsewhere).result())
+        refusal = self.assert_fails("SQLITE_ERROR", self.db, "pragma plimsoll_fate")
+        self.assertRegex(refusal, f"{names[0]}.*{names[1]}")
         second = one(self.leading(2), f"pragma plimsoll_fate('{names[1]}')")
         self.assertLessEqual({first, second}, {"committed", "aborted"})
         self.assertEqual([first, second].count("committed"), one(self.connect(3), "select a from t"))
