@@ -60,9 +60,21 @@ pub(crate) struct ReadRounds {
     detour: Option<ReadDetour>,
     /// No detour begins before this time.
     next_detour: Time,
+    has_readers: bool,
 }
 
 impl ReadRounds {
+    /// Requests a round for a read of the program. Returns its number.
+    pub(crate) fn request_for_reader(&mut self) -> u64 {
+        self.has_readers = true;
+        self.request()
+    }
+
+    /// Whether the program has ever begun a read. Nothing tells when a read ends, so it may still look at the tables.
+    pub(crate) fn has_readers(&self) -> bool {
+        self.has_readers
+    }
+
     /// Requests a round that has not begun. Returns its number.
     pub(crate) fn request(&mut self) -> u64 {
         self.wanted = self.begun + 1;

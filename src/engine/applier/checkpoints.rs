@@ -68,14 +68,16 @@ impl<E: Engine> Applier<E> {
     }
 
     /// Replaces the tables by a checkpoint that was just saved from them. Empties them first, so that a table which
-    /// the checkpoint lacks does not simply stay.
+    /// the checkpoint lacks does not simply stay, unless a confirmed read could see the empty tables.
     pub(crate) fn load_on_trial(
         &mut self,
         tables: StoredTables<'_>,
         epochs: &EpochState,
         state: &TakeoverState<impl StreamPort>,
     ) -> TrialEnd {
-        let loaded = self.load(None, epochs, state).and_then(|()| self.load(Some(tables), epochs, state));
+        let has_readers = lock(&state.ledger).reads.has_readers();
+        let prepared = if has_readers { Ok(()) } else { self.load(None, epochs, state) };
+        let loaded = prepared.and_then(|()| self.load(Some(tables), epochs, state));
         let why = loaded
             .map_or_else(|error| error.to_string(), |()| "the digest has another version after `load`".to_owned());
         let proof = &mut lock(&state.ledger).proof;

@@ -51,7 +51,7 @@ impl Takeover {
     pub fn begin_read(&self) -> ReadTicket {
         let shared = &self.0;
         let mut ledger = lock(&shared.state.ledger);
-        let round = ledger.reads.request();
+        let round = ledger.reads.request_for_reader();
         let is_applier_resting = ledger.is_applier_resting;
         drop(ledger);
         shared.leadership_waker.wake();

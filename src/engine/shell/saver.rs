@@ -247,11 +247,7 @@ impl Saver {
             Ok(running) => self.running = Some(running),
             Err(attempt) => self.end(attempt, applier),
         }
-        let is_on_trial = lock(&shared.state.ledger).proof.halts_engine();
-        if is_on_trial {
-            self.trial.await_readers(shared);
-        }
-        is_on_trial
+        lock(&shared.state.ledger).proof.halts_engine()
     }
 
     pub(super) fn is_running(&self) -> bool {

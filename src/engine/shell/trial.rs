@@ -19,9 +19,6 @@ use crate::wire::engine::ProofStage;
 /// The shortest pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The time that a reader has from its confirmation until it must have locked or pinned the tables.
-const READ_GRACE: Duration = Duration::from_secs(1);
-
 /// The apply thread's part in a trial.
 #[derive(Default)]
 pub(super) struct Trial {
@@ -36,14 +33,6 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Call this when the engine has halted, and confirms no further reads. The trial empties the tables, which a
-    /// confirmed read must not see.
-    pub(super) fn await_readers(&mut self, shared: &SharedTakeover) {
-        if lock(&shared.state.ledger).reads.confirmed() > 0 {
-            self.load_at = shared.now().plus(READ_GRACE);
-        }
-    }
-
     /// Loads the checkpoint on trial, if there is one. Returns it once it may count. Returns an error and the store if
     /// the trial has ended before it has touched the tables.
     #[inline]

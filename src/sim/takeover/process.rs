@@ -233,7 +233,7 @@ impl EngineProcess {
 
     /// Begins a read that must be confirmed.
     pub(super) fn begin_read(&mut self, world: &TakeoverWorld) {
-        self.reads.push((lock(&self.state.ledger).reads.request(), world.checker.last_visible()));
+        self.reads.push((lock(&self.state.ledger).reads.request_for_reader(), world.checker.last_visible()));
     }
 
     /// Submits a record if the engine believes that it leads. Returns its stamp.

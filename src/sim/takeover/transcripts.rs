@@ -187,7 +187,7 @@ impl Script {
             }
             ["hang"] => self.is_hung = true,
             ["return"] => self.is_hung = false,
-            ["read"] => self.reads.push(lock(&self.state.ledger).reads.request()),
+            ["read"] => self.reads.push(lock(&self.state.ledger).reads.request_for_reader()),
             ["tick"] => self.now = self.now.plus(TICK),
             ["stop"] => lock(&self.state.ledger).is_stopping = true,
             _ => return Err("no such command".to_owned()),

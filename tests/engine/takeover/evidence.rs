@@ -120,15 +120,19 @@ fn follower_loads_the_first_checkpoint_before_the_leader_saves() {
 }
 
 #[test]
-fn trial_leaves_the_tables_to_a_read_that_was_just_confirmed() {
-    let (cluster, members) = three_engines("evidence-read", || tables(1, false));
-    let began = std::time::Instant::now();
-    for member in &members {
-        member.takeover.confirm_read(PATIENCE).unwrap();
+fn trial_empties_only_tables_that_have_had_no_confirmed_read() {
+    for has_readers in [false, true] {
+        let (cluster, members) = three_engines("evidence-read", || tables(1, false));
+        let emptied = || members.iter().map(|member| member.observed().empty_loads).sum::<u32>();
+        let at_the_start = emptied();
+        for member in members.iter().filter(|_| has_readers) {
+            member.takeover.confirm_read(PATIENCE).unwrap();
+        }
+        let at = leader(&members).0;
+        save(&cluster, at).unwrap();
+        assert!(newest(&cluster, at as u32 + 1).unwrap().author.unwrap().is_checked);
+        assert_eq!(emptied() == at_the_start, has_readers);
     }
-    save(&cluster, leader(&members).0).unwrap();
-    let emptied = members.iter().filter_map(|member| member.observed().emptied_at).max().unwrap();
-    assert!(emptied > began + Duration::from_secs(1));
 }
 
 #[test]

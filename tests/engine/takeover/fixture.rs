@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, Once};
 use std::thread::ThreadId;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, io};
 
 use plimsoll::engine::{
@@ -60,7 +60,7 @@ pub(super) struct Observed {
     pub(super) format: u8,
     pub(super) apply_time: Duration,
     pub(super) loads: u32,
-    pub(super) emptied_at: Option<Instant>,
+    pub(super) empty_loads: u32,
     pub(super) fails_loads: bool,
     /// Whether digests fail after a load of files.
     pub(super) load_spoils_digests: bool,
@@ -205,7 +205,7 @@ impl Engine for Counter {
     fn load(&mut self, directory: Option<&Path>) -> io::Result<()> {
         self.0.lock().unwrap().is_trial_due = directory.is_none();
         let Some(directory) = directory else {
-            self.0.lock().unwrap().emptied_at = Some(Instant::now());
+            self.0.lock().unwrap().empty_loads += 1;
             return Ok(());
         };
         if self.0.lock().unwrap().fails_loads {
