@@ -118,6 +118,15 @@ fn has_claim(epochs: &EpochState) -> bool {
     epochs.position(ShardId(0)).last().timestamp.0 > 0
 }
 
+/// Returns the error for tables that hold records after the `end` of the log, or of their epoch.
+#[cold]
+fn beyond_the_log(bookmark: Stamp, end: Stamp) -> TakeoverError {
+    TakeoverErrorKind::ForeignTables.error(format!(
+        "the engine's tables hold records up to {bookmark}, but the cluster has only reached {end}: it has accepted a \
+         loss, or was restored or imported again. Move the tables away, so that the engine loads the cluster's tables"
+    ))
+}
+
 impl<E: Engine> Applier<E> {
     pub(crate) fn new(engine: E, options: &LeadershipOptions) -> Applier<E> {
         Applier {
@@ -224,6 +233,7 @@ impl<E: Engine> Applier<E> {
     ) -> Result<(), ApplyHalt> {
         let epochs = replay.epochs();
         let registered = self.count_streams(epochs)?;
+        self.check_epoch_of_bookmark(epochs)?;
         let through = replayable(epochs);
         if let Some(streams) = state.streams.sharded() {
             streams.on_watermark(through);
@@ -269,6 +279,15 @@ impl<E: Engine> Applier<E> {
         Ok(self.check_bookmark(&mut ledger, replay.epochs())?)
     }
 
+    /// Fails if the epoch of the engine's bookmark has ended before that bookmark, as it may after an accepted loss.
+    fn check_epoch_of_bookmark(&self, epochs: &EpochState) -> Result<(), TakeoverError> {
+        let Some(ahead) = self.ahead_until else { return Ok(()) };
+        match epochs.registry().last_live(ahead.epoch) {
+            Some(last) if last < ahead.timestamp => Err(beyond_the_log(ahead, Stamp::new(ahead.epoch, last))),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if the cluster has never reached the engine's bookmark. Two clusters have one history if a release
     /// before 0.1.3 has restored them from the same backup.
     fn check_bookmark(&self, ledger: &mut Ledger, epochs: &EpochState) -> Result<(), TakeoverError> {
@@ -279,10 +298,7 @@ impl<E: Engine> Applier<E> {
         };
         let end = ledger.first_position.max(Stamp::epoch_start(epochs.registry().open_epoch()));
         if ledger.read.first().is_some_and(|read| *read >= index) && end < ahead {
-            return Err(TakeoverErrorKind::ForeignTables.error(format!(
-                "the engine's tables hold records up to {ahead}, but the cluster has only reached {end}: it was \
-                 restored or imported again. Move the tables away, so that the engine loads the cluster's tables"
-            )));
+            return Err(beyond_the_log(ahead, end));
         }
         Ok(())
     }

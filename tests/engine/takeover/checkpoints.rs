@@ -14,6 +14,7 @@ also_with_bundles!(
     leader_and_third_copy_get_the_checkpoints_of_a_follower,
     records_commit_while_a_pinned_view_is_written,
     durable_tables_continue_without_a_copy_unless_they_are_too_old,
+    tables_with_records_after_the_end_of_their_epoch_are_refused,
     longest_records_of_all_streams_wait_for_checkpoints_and_commit,
     long_record_gets_the_room_that_a_checkpoint_frees_beside_a_busy_stream,
 );
@@ -127,6 +128,35 @@ fn failure_is_reported_while_a_pinned_view_is_written() {
     takeover.submit(SHARD, leader(&members).1, POISON).unwrap();
     let failure = wait_for_some("the failure", || takeover.failure()).to_string();
     assert!(failure.contains("poisoned") && members[0].observed().is_blocked, "{failure}");
+}
+
+/// An engine that is stopped while an operator accepts a loss keeps such tables.
+#[test]
+fn tables_with_records_after_the_end_of_their_epoch_are_refused() {
+    let cluster = with_streams("takeover-lost-end", small(1, 2));
+    let node = cluster.embed(NODE).unwrap();
+    let start = |bookmark| {
+        [Member::with_tables(node.takeover_options(), Observed { bookmark: Some(bookmark), ..Observed::default() })]
+    };
+    let members = start(Bookmark::default());
+    commit(&members, 1, 5, 10);
+    let [member] = members;
+    let stored = stored_tables(member).bookmark.unwrap();
+    let members = start(Bookmark::default());
+    commit(&members, 1, 5, 10);
+    let end = *members[0].observed().ends.iter().find(|end| end.epoch == stored.stamp.epoch).unwrap();
+    drop(members);
+
+    let members = start(Bookmark::new(stored.history, end));
+    assert!(members[0].takeover.wait_until_leading(PATIENCE).is_some());
+    drop(members);
+
+    let members = start(Bookmark::new(stored.history, Stamp::new(end.epoch, Timestamp(end.timestamp.0 + 1))));
+    assert_eq!(members[0].takeover.wait_until_leading(PATIENCE), None);
+    let failure = wait_for_some("the failure", || members[0].takeover.failure());
+    assert_eq!(failure.kind(), plimsoll::TakeoverErrorKind::ForeignTables, "{failure}");
+    let observed = members[0].observed();
+    assert!(observed.applied.is_empty() && observed.loads + observed.empty_loads == 0);
 }
 
 #[test]
