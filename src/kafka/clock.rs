@@ -2,7 +2,8 @@
 //!
 //! The gateway reads the wall clock, and also counts from its own start with the monotonic clock. The two clocks
 //! disagree after a jump, and either may be right. A record therefore gets the later time, and expires by the earlier
-//! time.
+//! time. A node cannot tell that its clock was ahead from the start, so a majority of the voters must have reached that
+//! time, too.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,7 +19,8 @@ pub(super) fn wall_clock_ms() -> u64 {
 /// The range in which the present time lies, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimeBounds {
-    earliest_ms: u64,
+    /// The time by which records may expire, as far as this node knows.
+    pub(super) earliest_ms: u64,
     /// The time to store with a record.
     pub(super) latest_ms: u64,
 }
@@ -38,11 +40,6 @@ impl TimeBounds {
         let counted_ms = started_ms + elapsed.as_millis() as u64;
         TimeBounds { earliest_ms: counted_ms.min(wall_ms), latest_ms: counted_ms.max(wall_ms) }
     }
-
-    /// Returns the last stored time that is at least `age_ms` old by both clocks.
-    pub(super) fn expired_ms(self, age_ms: u64) -> u64 {
-        self.earliest_ms.saturating_sub(age_ms)
-    }
 }
 
 #[cfg(test)]
@@ -55,9 +52,9 @@ mod tests {
         // The record is stored 10 ms after the start, and must stay for 100 ms.
         for stored in [at(10, 50_010), at(10, 7), at(10, 90_000)] {
             for wall_ms in [7, 50_109, 90_099, 1 << 50] {
-                assert!(stored.latest_ms > at(109, wall_ms).expired_ms(100), "{stored:?} at {wall_ms}");
+                assert!(stored.latest_ms > at(109, wall_ms).earliest_ms.saturating_sub(100), "{stored:?} at {wall_ms}");
             }
         }
-        assert_eq!(at(10, 50_010).latest_ms, at(110, 90_000).expired_ms(100));
+        assert_eq!(at(10, 50_010).latest_ms, at(110, 90_000).earliest_ms - 100);
     }
 }

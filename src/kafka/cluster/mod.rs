@@ -4,7 +4,8 @@
 //! view         who is alive and in sync, and whose settings differ
 //! controller   changes of topics, on the node that leads the catalog's shard
 //! ```
-//! No message decides what is stored. Beats only improve the answers to clients. The controller checks requests.
+//! No message decides what is stored. Beats only improve the answers to clients, and clocks only delay an expiry. The
+//! controller checks requests.
 
 pub(super) mod controller;
 mod view;
@@ -25,7 +26,7 @@ use self::view::{Beat, ClusterView, SharedSettings, StallWatch};
 use super::store::catalog::{Catalog, ExplainedError};
 use super::store::journal::{RETRY_PAUSE, encode};
 use super::store::ring::{LaneRing, ShardClient};
-use super::{GatewayOptions, KafkaResult, random_id};
+use super::{GatewayOptions, KafkaResult, TimeBounds, random_id};
 use crate::types::{ClusterLevel, Index, NodeId, ShardId};
 use crate::wire::client::{GatewayReport, relayed_messages};
 
@@ -51,6 +52,7 @@ enum GatewayMessage {
     Answer { id: u64, answer: ControllerAnswer },
     Settings(SharedSettings),
     IndexRequest { leader: u32, id: u64 },
+    Clock { earliest_ms: u64 },
 }
 
 /// An index of the catalog that covers the request and all earlier changes, or an error's code and message.
@@ -130,6 +132,11 @@ impl GatewayCluster {
             let settings = if is_at_last_level { last } else { own };
             let beat = self.view.borrow().own_beat(self.catalog.applied());
             self.send(&GatewayMessage::Beat(beat)).await;
+            let earliest_ms = TimeBounds::now().earliest_ms;
+            self.catalog.agreed_time_ms.set(self.view.borrow().agreed_time_ms(earliest_ms, Instant::now()));
+            if !is_at_last_level {
+                self.send(&GatewayMessage::Clock { earliest_ms }).await;
+            }
             // A controller of release 0.1.3 ends a retention once all members state files without its key.
             if !is_at_last_level || self.has_read_catalog() && !self.catalog.has_unstated_retention() {
                 self.send(&GatewayMessage::Settings(settings)).await;
@@ -173,6 +180,9 @@ impl GatewayCluster {
                 match rmp_serde::from_slice(bytes) {
                     Ok(GatewayMessage::Beat(beat)) => self.view.borrow_mut().note_beat(peer, beat, Instant::now()),
                     Ok(GatewayMessage::Settings(it)) => self.view.borrow_mut().note_settings(peer, it, Instant::now()),
+                    Ok(GatewayMessage::Clock { earliest_ms }) => {
+                        self.view.borrow_mut().note_clock(peer, earliest_ms, Instant::now());
+                    }
                     Ok(GatewayMessage::Request { controller, id, request }) if controller == self.node.0 => {
                         spawn_local(Rc::clone(&self).serve(id, request));
                     }

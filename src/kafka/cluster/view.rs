@@ -86,6 +86,8 @@ pub(in crate::kafka) struct ClusterView {
     peers: BTreeMap<NodeId, PeerNews>,
     /// The settings that each peer has sent last, and when.
     settings: BTreeMap<NodeId, (SharedSettings, Instant)>,
+    /// The time of day that each peer has sent last, in milliseconds since 1970, and when.
+    clocks: BTreeMap<NodeId, (u64, Instant)>,
     /// Shards that were found without a leader: in which term, and when first.
     leaderless: BTreeMap<ShardId, (Term, Instant)>,
 }
@@ -99,6 +101,7 @@ impl ClusterView {
             survey: PeerSurvey::default(),
             peers: BTreeMap::new(),
             settings: BTreeMap::new(),
+            clocks: BTreeMap::new(),
             leaderless: BTreeMap::new(),
         }
     }
@@ -117,6 +120,26 @@ impl ClusterView {
 
     pub(super) fn note_settings(&mut self, peer: NodeId, settings: SharedSettings, now: Instant) {
         self.settings.insert(peer, (settings, now));
+    }
+
+    pub(super) fn note_clock(&mut self, peer: NodeId, time_ms: u64, now: Instant) {
+        self.clocks.insert(peer, (time_ms, now));
+    }
+
+    /// Returns the latest time of day that this node's clock and those of a majority of the voters have reached, or 0
+    /// while too few are known. Gateways of release 0.1.3 send no time, so their level relies on `own_ms` alone.
+    pub(super) fn agreed_time_ms(&self, own_ms: u64, now: Instant) -> u64 {
+        if self.level() == ClusterLevel::Last {
+            return own_ms;
+        }
+        let time_of = |voter| match self.clocks.get(&voter) {
+            Some((sent_ms, at)) => sent_ms.saturating_add(now.duration_since(*at).as_millis() as u64),
+            None if voter == self.node => own_ms,
+            None => 0,
+        };
+        let mut times = Vec::from_iter(self.voters().iter().map(time_of));
+        times.sort_unstable();
+        times.iter().nth_back(self.voters().majority() - 1).map_or(0, |time_ms| own_ms.min(*time_ms))
     }
 
     /// Returns whether another member has reserved this shard when it was last heard.
@@ -238,6 +261,21 @@ mod tests {
         assert!(!view.hears_majority(later));
         view.note_beat(NodeId(2), Beat::default(), later);
         assert_eq!((view.live(later), view.hears_majority(later)), (set(&[1, 2]), true));
+    }
+
+    #[test]
+    fn one_clock_that_is_ahead_lets_nothing_expire() {
+        let (mut view, start) = view(&[2, 3]);
+        assert_eq!(view.agreed_time_ms(9000, start), 9000);
+        view.survey.level = ClusterLevel::Own as u64;
+        assert_eq!(view.agreed_time_ms(9000, start), 0);
+        view.note_clock(NodeId(2), 1000, start);
+        let later = start + Duration::from_millis(50);
+        assert_eq!([9000, 700].map(|own_ms| view.agreed_time_ms(own_ms, later)), [1050, 700]);
+        // One clock that is behind holds nothing up, and a node that does not vote confirms nothing.
+        view.note_clock(NodeId(3), 5000, later);
+        view.note_clock(NodeId(4), 9000, later);
+        assert_eq!(view.agreed_time_ms(9000, later), 5000);
     }
 
     #[test]

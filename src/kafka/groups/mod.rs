@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use self::group::{ConsumerGroup, JoinedGeneration, NAME_BYTES_MAX, member_bytes};
 pub(super) use self::group::{JoinAnswer, JoinTerms, MemberClaim, all_subscribed_topics, subscription};
 use super::store::catalog::{CATALOG_FULL, CatalogKey, CatalogValue, CatalogWriter, StoredGroup, StoredMember};
-use super::{KafkaResult, TimeBounds, wall_clock_ms};
+use super::{KafkaResult, wall_clock_ms};
 
 /// Memory of the members of all groups.
 const MEMBERS_BYTES_MAX: usize = 16 << 20;
@@ -69,7 +69,7 @@ impl Coordinator {
             }
             if Instant::now() >= next_expiry {
                 next_expiry = Instant::now() + EXPIRY_PERIOD;
-                let expired_ms = TimeBounds::now().expired_ms(OFFSETS_RETENTION_MS);
+                let expired_ms = self.writer.catalog.agreed_time_ms.get().saturating_sub(OFFSETS_RETENTION_MS);
                 let is_expired = |name: &&String| self.updated_ms(name) < expired_ms;
                 for name in self.names().iter().filter(is_expired) {
                     let _ = self.delete(name).await;

@@ -158,6 +158,8 @@ pub(in crate::kafka) struct Catalog {
     pub(in crate::kafka) declared: BTreeMap<String, TopicConfig>,
     /// The cluster's level, as far as this node knows.
     pub(in crate::kafka) level: Cell<ClusterLevel>,
+    /// The time by which records and offsets expire, in milliseconds since 1970. The voters' clocks have reached it.
+    pub(in crate::kafka) agreed_time_ms: Cell<u64>,
     has_engine: bool,
     state: RefCell<CatalogState>,
     /// An index up to which the copy has all changes.
@@ -176,6 +178,7 @@ impl Catalog {
             shards,
             declared: options.topics.clone(),
             level: Cell::new(ClusterLevel::Last),
+            agreed_time_ms: Cell::new(0),
             has_engine: options.watermarks.is_some(),
             state: RefCell::default(),
             applied: watch::Sender::default(),
@@ -398,9 +401,10 @@ impl CatalogWriter {
     /// Appends the queued changes until the term ends.
     pub(in crate::kafka) async fn run(&self) {
         let (_, no_pressure) = watch::channel(false);
+        let changes = self.catalog.topic_changes.subscribe();
         tokio::select! {
             () = self.run_appends() => {}
-            _ = self.writer.run_releases(|| Some(0), self.catalog.topic_changes.subscribe(), no_pressure) => {}
+            _ = self.writer.run_releases(|| Some(0), &self.catalog.agreed_time_ms, changes, no_pressure) => {}
         }
     }
 

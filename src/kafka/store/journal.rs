@@ -10,7 +10,7 @@
 //! Released entries stay readable until the log overwrites them.
 //!
 //! A journal has version 1 until it needs something of version 2, and keeps that version from then on.
-//! `docs/log-format.md` lists the differences.
+//! `src/log/format.md` lists the differences.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ use tokio::time::sleep;
 
 use super::queue::{QueuedWrite, WriteQueue};
 use super::ring::{LogEntry, ShardClient};
-use crate::kafka::{KafkaResult, TimeBounds};
+use crate::kafka::KafkaResult;
 use crate::limits::ENTRY_PAYLOAD_BYTES_MAX;
 use crate::log::record::RecordKind;
 use crate::logging::{Level, log};
@@ -475,10 +475,11 @@ impl JournalWriter {
     }
 
     /// Releases entries whenever the lane or `pressure` requests it. Releases none while `retention_ms` returns `None`.
-    /// `changes` reports that the retention may have changed.
+    /// Entries expire by the time of day in `time_ms`. `changes` reports that the retention may have changed.
     pub(super) async fn run_releases(
         &self,
         retention_ms: impl Fn() -> Option<u64>,
+        time_ms: &Cell<u64>,
         mut changes: watch::Receiver<()>,
         mut pressure: watch::Receiver<bool>,
     ) -> Infallible {
@@ -486,7 +487,7 @@ impl JournalWriter {
         loop {
             self.journal.await_release_request(&pressure).await;
             if let Some(searched_ms) = retention_ms()
-                && let Ok(first_needed) = self.first_needed(searched_ms).await
+                && let Ok(first_needed) = self.first_needed(searched_ms, time_ms.get()).await
                 // During the search, the shard may have got a topic or a longer retention, and records under it.
                 && retention_ms() == Some(searched_ms)
                 && first_needed > released.next()
@@ -522,8 +523,8 @@ impl JournalWriter {
     }
 
     /// Returns the first entry that the state or the retention needs. Writes a snapshot if that makes it a later one.
-    async fn first_needed(&self, retention_ms: u64) -> KafkaResult<Index> {
-        let expired_ms = TimeBounds::now().expired_ms(retention_ms);
+    async fn first_needed(&self, retention_ms: u64, time_ms: u64) -> KafkaResult<Index> {
+        let expired_ms = time_ms.saturating_sub(retention_ms);
         let aged = self.aged_through(Duration::from_millis(retention_ms)).await?;
         let first_retained = async || match retention_ms {
             0 => Ok(None),

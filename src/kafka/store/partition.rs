@@ -234,7 +234,8 @@ impl Partition {
             let pressure = self.pressure.subscribe();
             self.journal.await_release_request(&pressure).await;
             current.await;
-            leader.writer.run_releases(|| self.retention_ms(&leader), retention_changes, pressure).await
+            let time_ms = &self.catalog.agreed_time_ms;
+            leader.writer.run_releases(|| self.retention_ms(&leader), time_ms, retention_changes, pressure).await
         };
         tokio::select! {
             () = leader.run_appends(state, &self.catalog, &self.share) => {}
