@@ -1,4 +1,4 @@
-// Tests an `Engine` without nodes, for C++17. Header only. docs/engines.md lists the rules.
+// Tests an `Engine` without nodes, for C++17. Header only. docs/engines.md explains it.
 #ifndef PLIMSOLL_CHECK_HPP
 #define PLIMSOLL_CHECK_HPP
 

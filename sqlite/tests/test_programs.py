@@ -74,6 +74,11 @@ class PageTest(unittest.TestCase):
         read = shell(LIBRARY, "shop/node3/node.toml", "select item from orders", cwd=home)
         self.assertEqual((read.stdout, read.stderr), ("rope\nanchor\n", ""))
 
+    def test_readme_has_the_first_steps(self):
+        page, readme = ((HERE / "../.." / name).read_text() for name in ("docs/sqlite.md", "README.md"))
+        for language in ("sh", "python"):
+            self.assertIn(re.findall(rf"(?s)```{language}\n.*?```", page)[0], readme)
+
 
 class ProgramTest(ClusterTest):
     def setUp(self):

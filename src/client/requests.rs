@@ -32,7 +32,7 @@ pub struct Records {
     pub next: Index,
     /// The node's commit index.
     pub commit: Index,
-    /// Whole records in the format of `docs/log-format.md`, unchecked. Empty if there is no record yet.
+    /// Whole records in the format of `src/log/format.md`, unchecked. Empty if there is no record yet.
     pub bytes: Vec<u8>,
 }
 

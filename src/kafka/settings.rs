@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn guide_names_every_setting() {
         for (name, _) in HARMLESS {
-            assert!(include_str!("../../docs/kafka.md").contains(&format!("`{name}")), "{name}");
+            assert!(include_str!("README.md").contains(&format!("`{name}")), "{name}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Clusters that are old when a run begins. Each counter has the value of ten years at a rack's rate, or is about to
-//! exceed 31, 32 or 40 bits. `docs/sizing.md` lists the counters.
+//! exceed 31, 32 or 40 bits. `src/node/README.md` lists the counters.
 
 use std::collections::BTreeMap;
 

@@ -65,7 +65,7 @@ pub(crate) const NODE_WIRE_MIN: u8 = ClusterLevel::Last as u8;
 
 /// Versions that a build supports.
 ///
-/// A new wire version adds messages, which `docs/wire-protocol.md` and `docs/node-protocol.md` list. Both ends may send
+/// A new wire version adds messages, which `src/wire/clients.md` and `src/wire/nodes.md` list. Both ends may send
 /// the messages of their newest common version. Each frame's header has the version of its own layout, which stays 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say what they hold")]

@@ -1,4 +1,4 @@
-//! Holds the example and the numbers of `docs/wire-protocol.md` and `docs/node-protocol.md` against the decoders.
+//! Holds the example and the numbers of `src/wire/clients.md` and `src/wire/nodes.md` against the decoders.
 #![allow(clippy::unwrap_used)]
 
 use alloc::format;
@@ -13,8 +13,8 @@ use super::{attach, peer};
 use crate::log::record::{self, RecordKind};
 use crate::types::{Acks, ClusterId, EntryId, Epoch, Index, LaneId, NodeId, ShardId, StoreId, Term, Timestamp, crc32c};
 
-const CLIENT_PAGE: &str = include_str!("../../docs/wire-protocol.md");
-const NODE_PAGE: &str = include_str!("../../docs/node-protocol.md");
+const CLIENT_PAGE: &str = include_str!("clients.md");
+const NODE_PAGE: &str = include_str!("nodes.md");
 
 const SESSION: u64 = 0x1122_3344_5566_7788;
 

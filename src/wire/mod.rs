@@ -14,8 +14,8 @@
 //!          28 crc         u32  CRC32C of bytes 0..28 and the table
 //! ```
 //! The frame's checksum covers the table, and the records' own checksums cover the body. So every byte is verified, and
-//! none is summed twice. All numbers are little-endian. `docs/wire-protocol.md` describes the messages of clients, and
-//! `docs/node-protocol.md` the messages between nodes.
+//! none is summed twice. All numbers are little-endian. `src/wire/clients.md` describes the messages of clients, and
+//! `src/wire/nodes.md` the messages between nodes.
 
 pub mod attach;
 pub(crate) mod charter;

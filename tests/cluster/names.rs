@@ -91,7 +91,7 @@ fn a_machine_moved() {
     let name = format!("node3.example:{}", cluster.config(moved).members[2].peer.port());
     for &id in &ids {
         cluster.reconfigure(id, |config| config.members[2].peer = name.parse().unwrap()).unwrap();
-        for command in documented_commands("Upgrade").filter(|command| !command.starts_with("apt install ")) {
+        for command in documented_commands("Upgrade steps").filter(|command| !command.starts_with("apt install ")) {
             follow(&mut cluster, &mut ledger, id, command);
         }
     }

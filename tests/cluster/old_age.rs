@@ -1,4 +1,4 @@
-//! Clusters that have run for ten years at a rack's rate. `docs/sizing.md` lists the counters.
+//! Clusters that have run for ten years at a rack's rate. `src/node/README.md` lists the counters.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;

@@ -12,7 +12,7 @@ use crate::ledger::Ledger;
 /// The pages whose commands the tests run.
 const PAGES: [&str; 5] = [
     include_str!("../../docs/security.md"),
-    include_str!("../../docs/upgrades.md"),
+    include_str!("../../CHANGELOG.md"),
     include_str!("../../docs/members.md"),
     include_str!("../../docs/disks.md"),
     include_str!("../../docs/backups.md"),

@@ -20,7 +20,7 @@ use crate::{cluster, stable, support, turn, wait_for};
 /// Node 2 dials one peer, and is dialled by the other.
 const TRACED: NodeId = NodeId(2);
 
-/// The calls that a running lane may make, each with a text that its line must have. docs/links.md explains them.
+/// The calls that a running lane may make, each with a text that its line must have. src/link/README.md explains them.
 const ALLOWED: &[(&str, &str)] = &[
     // Sockets and events that do not block.
     ("recvfrom", ""),

@@ -63,7 +63,7 @@ impl LaneLogs {
 }
 
 impl SegmentWindow<'_> {
-    /// Returns the batches whose blocks a later batch proves to be durable: see `docs/log-format.md`.
+    /// Returns the batches whose blocks a later batch proves to be durable: see `src/log/format.md`.
     pub(super) fn proven_batches(&self) -> Vec<ProvenBatch> {
         let window = &*self.bytes;
         let field = |at: usize| u64::from_le_bytes(std::array::from_fn(|byte| window[at + byte]));

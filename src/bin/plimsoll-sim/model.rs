@@ -9,7 +9,7 @@ pub(crate) struct ModelArguments {
     /// Checks the model of recovery from holes, with this number of random courses for each plan of voters
     #[arg(long, value_name = "COURSES")]
     model: Option<u64>,
-    /// Searches only this setting of the model, as in docs/recovery.md; with --model 0, visits every state
+    /// Searches only this setting of the model, as in src/log/recovery.md; with --model 0, visits every state
     #[arg(long, value_name = "WORDS", requires = "model")]
     setting: Option<String>,
     /// Replays this course in the setting

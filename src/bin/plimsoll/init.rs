@@ -109,7 +109,7 @@ fn print_engine_steps(socket: &Path) {
     print_line(&format!("\nAn engine attaches to its node with that node's node.toml as FILE:\n{HOW_TO_ATTACH}"));
     if let Some(directory) = socket.parent().filter(|directory| directory.is_absolute()) {
         print_line(&format!(
-            "The package's unit plimsoll-engine runs it: see docs/services.md. Without systemd, create {} for the \
+            "The package's unit plimsoll-engine runs it: see docs/install.md. Without systemd, create {} for the \
              node's user.",
             shell_word(directory)
         ));

@@ -139,7 +139,7 @@ mod tests {
     fn guide_lists_the_supported_versions() {
         for api in APIS {
             let row = format!("| {:?} | {} to {} |", api.key, api.versions.start(), api.versions.end());
-            assert!(include_str!("../../../docs/kafka.md").contains(&row), "{row}");
+            assert!(include_str!("../README.md").contains(&row), "{row}");
         }
     }
 }

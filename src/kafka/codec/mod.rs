@@ -113,7 +113,7 @@ pub(super) fn decode_request(mut frame: Bytes) -> Result<KafkaRequest, String> {
     let (key, version, correlation_id) = (head.get_i16(), head.get_i16(), head.get_i32());
     let Some(api) = APIS.iter().find(|api| api.key as i16 == key && api.versions.contains(&version)) else {
         if key != ApiKey::ApiVersions as i16 {
-            return Err(format!("version {version} of request {key} is not supported; see docs/kafka.md"));
+            return Err(format!("version {version} of request {key} is not supported; see src/kafka/README.md"));
         }
         let header = RequestHeader::default().with_correlation_id(correlation_id);
         return Ok(KafkaRequest { header, body: RequestBody::UnknownApiVersions, memory_bytes: 0 });

@@ -1,5 +1,5 @@
 //! Brings back a shard of which a start does not know everything, because the log has a hole or is a copy.
-//! `docs/recovery.md` has the rules.
+//! `src/log/recovery.md` has the rules.
 //!
 //! - An *unlinked* shard lacks the terms of some entries, and takes no message of the protocol. One peer that has these
 //!   entries is usually enough.

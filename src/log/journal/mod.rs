@@ -1,5 +1,5 @@
 //! The *journal* of a log: each shard's vote, the beginnings of its terms, and its members, in two copies outside the
-//! log. A hole in the log then takes no vote, and no entry whose identity is unknown. `docs/recovery.md` argues why.
+//! log. A hole in the log then takes no vote, and no entry whose identity is unknown. `src/log/recovery.md` argues why.
 //!
 //! The journal has one rule: a batch with a new vote, a new term or members counts as durable only after both copies
 //! have that fact, and no later batch reaches the disk before. Other batches need no write of the journal.

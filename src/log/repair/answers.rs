@@ -1,5 +1,5 @@
 //! The rules by which a shard with a hole draws its conclusions from the [sketches](crate::log::shards::sketch) of its
-//! peers. `docs/recovery.md` argues why they are safe, and the simulator's model of recovery runs them.
+//! peers. `src/log/recovery.md` argues why they are safe, and the simulator's model of recovery runs them.
 //!
 //! The hole may have held a change of the members, and so may the holes of other nodes. No log can therefore tell whom
 //! the node may pass over. It awaits every peer in its configuration, also learners and former members. Only a node

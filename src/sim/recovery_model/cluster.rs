@@ -14,7 +14,7 @@ use super::step::{CourseAction, CourseStep};
 pub(super) enum CourseEnd {
     /// The node does not take the step.
     Refused,
-    /// The step breaks an assumption of `docs/recovery.md`.
+    /// The step breaks an assumption of `src/log/recovery.md`.
     Excluded,
     Broken(BrokenPromise),
 }

@@ -1,5 +1,5 @@
 //! A model of one shard whose nodes lose votes, last entries and the middle of their logs, beside elections, changes of
-//! the members and learners. `docs/recovery.md` has the rules that it checks, and its assumptions.
+//! the members and learners. `src/log/recovery.md` has the rules that it checks, and its assumptions.
 //!
 //! The model takes coarse steps and has no bytes. Its decisions come from the production code: surveys, sketches, the
 //! search for lost terms, campaigns, votes and quorums.
@@ -93,7 +93,7 @@ pub struct ModelCounts {
 #[non_exhaustive]
 pub enum ModelError {
     /// A word of a setting or a course is invalid.
-    #[error("invalid word `{0}`; docs/recovery.md lists the words of settings and courses")]
+    #[error("invalid word `{0}`; src/log/recovery.md lists the words of settings and courses")]
     Word(String),
     /// A given course has a step that the model does not take.
     #[error("the course cannot take its step {number}, {step}; remove the step, or raise the budget of the setting")]

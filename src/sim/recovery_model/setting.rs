@@ -28,7 +28,7 @@ pub(super) enum RecoveryRule {
     CompleteJournal,
 }
 
-/// The rules, with their names in a setting and in `docs/recovery.md`.
+/// The rules, with their names in a setting and in `src/log/recovery.md`.
 pub(super) const RULES: [(RecoveryRule, &str); 14] = [
     (RecoveryRule::FloorInVoting, "floor-in-voting"),
     (RecoveryRule::FloorInCampaigns, "floor-in-campaigns"),
@@ -58,7 +58,7 @@ pub(super) struct StepBudget {
 }
 
 /// The cluster and the faults of a search. Its text is the plan of the voters and further words, such as
-/// `123,124 learners=1 elections=2 marks=1 losses=1 late-flush`. `docs/recovery.md` lists the words.
+/// `123,124 learners=1 elections=2 marks=1 losses=1 late-flush`. `src/log/recovery.md` lists the words.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ModelSetting {
     text: String,

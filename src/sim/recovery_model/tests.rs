@@ -62,8 +62,8 @@ fn invalid_settings_and_courses_are_refused() {
 
 #[test]
 fn manual_names_every_rule() {
-    let page = include_str!("../../../docs/recovery.md");
+    let page = include_str!("../../log/recovery.md");
     for (_, name) in RULES {
-        assert!(page.contains(&format!("`{name}`")), "docs/recovery.md lacks {name}");
+        assert!(page.contains(&format!("`{name}`")), "src/log/recovery.md lacks {name}");
     }
 }

@@ -271,7 +271,7 @@ pub enum Outcome {
 pub enum Reply<'a> {
     /// Result of a submit or transfer, or of a read or status request that could not be answered.
     Outcome { request: u64, outcome: Outcome },
-    /// Committed records, as they are in the log. `records` holds whole records (`docs/log-format.md`), one after
+    /// Committed records, as they are in the log. `records` holds whole records (`src/log/format.md`), one after
     /// another, or nothing if there is none yet. The next read continues at `next`. `commit` is the commit index at the
     /// time of the reply.
     Records { request: u64, next: Index, commit: Index, records: &'a [u8] },

@@ -9,7 +9,7 @@ use plimsoll::wire::client::{Outcome, Reply, Request, SubmitRequest, decode_repl
 
 use crate::support::{wait_for, wait_for_some};
 
-/// The session of bundles, as `docs/log-format.md` states it.
+/// The session of bundles, as `src/log/format.md` states it.
 pub(crate) const BUNDLE_SESSION: u64 = 0x4c44_4e55_424c_5000;
 
 /// The length of a request in a ring, without its payload.

@@ -79,13 +79,13 @@ impl Upgrade {
         upgrade
     }
 
-    /// Gives the nodes another version as `docs/upgrades.md` says, under load.
+    /// Gives the nodes another version as the changelog says, under load.
     fn install(&mut self, nodes: &[u32], program: &Path) {
         for node in nodes.iter().copied().map(NodeId) {
             let line = format!("restart {}\n", self.lines.lines().count());
             self.appender.child.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
             self.lines += &line;
-            for command in documented_commands("Upgrade") {
+            for command in documented_commands("Upgrade steps") {
                 if command.starts_with("apt install ") {
                     self.cluster.set_program(program);
                 } else {
