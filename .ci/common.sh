@@ -68,7 +68,7 @@ install_packages() {
 # Installs the programs that `cargo test` uses. Without them, some tests are skipped.
 need_for_tests() {
     need cc:gcc /usr/include/stdio.h:libc6-dev curl:curl ip:iproute2 python3:python3 systemd-analyze:systemd \
-        openssl:openssl promtool:prometheus strace:strace haproxy:haproxy
+        openssl:openssl promtool:prometheus strace:strace haproxy:haproxy faketime:faketime
 }
 
 need_for_dpdk() {

@@ -4,6 +4,7 @@
 
 mod backups;
 mod charters;
+mod clocks;
 mod compression;
 mod engine;
 mod groups;
