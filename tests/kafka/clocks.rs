@@ -8,8 +8,11 @@ use std::process::Command;
 use plimsoll::Client;
 
 use crate::harness::*;
-use crate::space::{LAP, LONG, produce};
+use crate::space::{LAP, produce};
 use crate::support::require_success;
+
+/// The records of one round.
+const ROUND: i32 = LAP / 8;
 
 /// Writes a program that runs the command with a wall clock that is two hours ahead.
 fn program_ahead(cluster: &Cluster, library: &str) -> PathBuf {
@@ -20,15 +23,15 @@ fn program_ahead(cluster: &Cluster, library: &str) -> PathBuf {
     path
 }
 
-/// Restarts a node, and lets it lead all shards.
-fn restart_as_leader(cluster: &mut Cluster, node: NodeId) {
-    cluster.kill(node).unwrap();
-    cluster.start(node).unwrap();
+/// Lets a node lead all shards, and writes further records to `orders`. Returns the first offset of `kept`.
+fn write_round(cluster: &Cluster, node: NodeId, round: i32) -> i64 {
     for shard in (0..shape(3).shards).map(ShardId) {
         wait_for(cluster, "the transfer", || {
             Client::connect(cluster.client_options()).ok()?.transfer(shard, node, CROWDED_PATIENCE).ok()
         });
     }
+    produce(cluster, "orders", round * ROUND..(round + 1) * ROUND);
+    retry(cluster, |it| it.offset("kept", EARLIEST)).unwrap()
 }
 
 #[test]
@@ -39,18 +42,16 @@ fn records_expire_only_by_the_clocks_of_a_majority() {
     let mut cluster = start(&shape(3));
     retry(&cluster, |it| it.create_topic("kept", 1, ("retention.ms", "3600000"))).unwrap();
     produce(&cluster, "kept", 0..1);
-    produce(&cluster, "orders", 0..LAP / 8);
     cluster.set_program(&program_ahead(&cluster, library.trim()));
 
-    restart_as_leader(&mut cluster, NodeId(1));
-    produce(&cluster, "orders", LAP / 8..2 * LAP);
-    assert!(retry(&cluster, |it| it.fetch("kept", 0)) == Ok(batch(0..1, LONG)));
+    let mut rounds = 0..;
+    cluster.kill(NodeId(1)).unwrap();
+    cluster.start(NodeId(1)).unwrap();
+    for round in rounds.by_ref().take(24) {
+        assert_eq!(write_round(&cluster, NodeId(1), round), 0);
+    }
 
-    restart_as_leader(&mut cluster, NodeId(2));
-    let mut next = 2 * LAP;
-    wait_for(&cluster, "the expiry", || {
-        produce(&cluster, "orders", next..next + LAP / 8);
-        next += LAP / 8;
-        (retry(&cluster, |it| it.offset("kept", EARLIEST)) == Ok(1)).then_some(())
-    });
+    cluster.kill(NodeId(2)).unwrap();
+    cluster.start(NodeId(2)).unwrap();
+    wait_for(&cluster, "the expiry", || (write_round(&cluster, NodeId(1), rounds.next()?) == 1).then_some(()));
 }
